@@ -2,6 +2,9 @@
 //!
 //! The caller finds the keys. This module writes them in transactions, each of which checks that
 //! its keys have not changed since the caller read them.
+//!
+//! A key with a lease often says that a client holds something, and that client does not learn of an
+//! undo. So an undo revives no lock or candidacy, and takes no key away from a lease that lives.
 
 use std::collections::HashMap;
 
@@ -19,7 +22,8 @@ const REPAIR_OVERHEAD_BYTES: usize = 64;
 pub(crate) trait UndoTarget {
     type Error;
 
-    /// Runs a transaction and returns whether its conditions were true.
+    /// Runs a transaction and returns whether its conditions were true. It has one compare for each
+    /// operation, in the same order.
     async fn txn(&mut self, request: TxnRequest) -> Result<bool, Self::Error>;
 
     async fn has_lease(&mut self, id: i64) -> Result<bool, Self::Error>;
@@ -28,7 +32,7 @@ pub(crate) trait UndoTarget {
     fn report(&mut self, _key: &[u8], _outcome: RepairOutcome) {}
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RepairOutcome {
     Put,
     Deleted,
@@ -37,6 +41,13 @@ pub(crate) enum RepairOutcome {
     LeaseEnded,
     /// Skipped, because another client has changed the key since the caller read it.
     ChangedMeanwhile,
+    /// Skipped, because the key was a place in the queue of a lock or an election. Nobody would
+    /// release it again.
+    Contender,
+    /// Skipped, because the key would be deleted, or move to another lease, while its lease lives.
+    LeaseLives,
+    /// Skipped, because the key was created later, and the user has not asked for deletions.
+    CreatedLater,
 }
 
 /// The number of repairs with each [`RepairOutcome`].
@@ -46,6 +57,9 @@ pub(crate) struct UndoTotals {
     pub(crate) deleted: u64,
     pub(crate) lease_ended: u64,
     pub(crate) changed_meanwhile: u64,
+    pub(crate) contenders: u64,
+    pub(crate) lease_lives: u64,
+    pub(crate) created_later: u64,
 }
 
 /// The change that resets one key.
@@ -55,16 +69,32 @@ pub(crate) struct Repair {
     pub(crate) old: Option<(Bytes, i64)>,
     /// The mod revision of the version to replace, or 0 if the key has been deleted.
     pub(crate) mod_revision: i64,
+    /// Set if the key must stay as it is, with the reason.
+    pub(crate) skip: Option<RepairOutcome>,
 }
 
 impl Repair {
     /// Returns `None` if both states of the key have the same value and lease.
     pub(crate) fn between(old: Option<&KeyValue>, new: Option<&KeyValue>) -> Option<Repair> {
+        let mut repair = Repair::unguarded(old, new)?;
+        let lease = new.map_or(0, |kv| kv.lease);
+        if old.is_some_and(is_contender) {
+            repair.skip = Some(RepairOutcome::Contender);
+        } else if lease != 0 && old.is_none_or(|old| old.lease != 0 && old.lease != lease) {
+            repair.skip = Some(RepairOutcome::LeaseLives);
+        }
+        Some(repair)
+    }
+
+    /// Like [`Repair::between`], but also resets locks and leased keys. `stele reset` needs that,
+    /// because it gives a test the whole earlier state, with its leases.
+    pub(crate) fn unguarded(old: Option<&KeyValue>, new: Option<&KeyValue>) -> Option<Repair> {
         let content = |kv: &KeyValue| (kv.value.clone(), kv.lease);
         let repair = Repair {
             key: old.or(new)?.key.clone(),
             old: old.map(content),
             mod_revision: new.map_or(0, |kv| kv.mod_revision),
+            skip: None,
         };
         (repair.old != new.map(content)).then_some(repair)
     }
@@ -102,6 +132,15 @@ impl Repair {
     }
 }
 
+/// Whether the key is `name/<its lease>`, as a lock or an election writes it. etcd's own clients and
+/// services write the id like Go's `%x`, and some other clients in decimal.
+fn is_contender(kv: &KeyValue) -> bool {
+    let sign = if kv.lease < 0 { "-" } else { "" };
+    let hex = format!("/{sign}{:x}", kv.lease.unsigned_abs());
+    let decimal = format!("/{}", kv.lease);
+    kv.lease != 0 && (kv.key.ends_with(hex.as_bytes()) || kv.key.ends_with(decimal.as_bytes()))
+}
+
 /// Collects repairs and applies them in batches.
 pub(crate) struct Undo<T> {
     target: T,
@@ -128,6 +167,10 @@ impl<T: UndoTarget> Undo<T> {
     }
 
     pub(crate) async fn push(&mut self, repair: Repair) -> Result<(), T::Error> {
+        if let Some(reason) = repair.skip {
+            self.count(&repair.key, reason);
+            return Ok(());
+        }
         if let Some((_, lease)) = repair.old
             && !self.has_lease(lease).await?
         {
@@ -190,6 +233,9 @@ impl<T: UndoTarget> Undo<T> {
             RepairOutcome::Deleted => self.totals.deleted += 1,
             RepairOutcome::LeaseEnded => self.totals.lease_ended += 1,
             RepairOutcome::ChangedMeanwhile => self.totals.changed_meanwhile += 1,
+            RepairOutcome::Contender => self.totals.contenders += 1,
+            RepairOutcome::LeaseLives => self.totals.lease_lives += 1,
+            RepairOutcome::CreatedLater => self.totals.created_later += 1,
         }
         self.target.report(key, outcome);
     }
@@ -213,6 +259,36 @@ mod tests {
         }
     }
 
+    #[test]
+    fn locks_and_the_keys_of_live_leases_are_skipped() {
+        use RepairOutcome::{Contender, LeaseLives};
+        // The key, its old lease, its current lease, and the reason. `None` is a missing key.
+        for (key, old, new, expected) in [
+            ("lock/1f", Some(31), None, Some(Contender)),
+            ("lock/31", Some(31), None, Some(Contender)),
+            ("lock/-1f", Some(-31), None, Some(Contender)),
+            ("election/1f", Some(31), Some(31), Some(Contender)),
+            ("lock/1f", None, Some(31), Some(LeaseLives)),
+            ("leader", Some(31), Some(32), Some(LeaseLives)),
+            ("service/a1f", Some(31), None, None),
+            ("service/a", Some(31), Some(31), None),
+            ("settings/0", Some(0), None, None),
+            ("settings/0", Some(0), Some(31), None),
+            ("settings/0", None, Some(0), None),
+        ] {
+            let state = |lease, value: &'static str| KeyValue {
+                key: key.into(),
+                value: value.into(),
+                lease,
+                ..KeyValue::default()
+            };
+            let old = old.map(|lease| state(lease, "old"));
+            let new = new.map(|lease| state(lease, "new"));
+            let repair = Repair::between(old.as_ref(), new.as_ref()).unwrap();
+            assert_eq!(repair.skip, expected, "{old:?} {new:?}");
+        }
+    }
+
     #[tokio::test]
     async fn a_large_value_gets_a_transaction_of_its_own() {
         let mut transactions = Vec::new();
@@ -222,6 +298,7 @@ mod tests {
                 key: "key".into(),
                 old: Some((vec![0; value_bytes].into(), 0)),
                 mod_revision: 0,
+                skip: None,
             };
             undo.push(repair).await.unwrap();
         }

@@ -87,7 +87,7 @@ enum Tool {
     },
     /// Shows the content of a snapshot file or of a stopped member's data directory
     Inspect(InspectOptions),
-    /// Resets keys on a running member to an earlier revision
+    /// Puts keys on a running member back as they were at an earlier revision
     #[command(aliases = ["r", "re", "res"])]
     RestoreRange(RestoreRangeOptions),
     /// Shows the largest prefixes, the hottest keys or the last conflicts of a running member

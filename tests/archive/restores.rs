@@ -118,7 +118,7 @@ async fn a_deleted_prefix_comes_back_after_its_history_is_compacted() {
         )
     };
     assert_eq!(
-        restore(&[]).unwrap(),
+        restore(&["--delete-later-keys"]).unwrap(),
         "put a/1\nput a/2\ndelete a/new\n2 put back, 1 deleted\n"
     );
     assert_eq!(client.must(get_request("a/2")).await.kvs[0].value, "old");

@@ -1,14 +1,20 @@
-//! `stele restore-range` restores a prefix to an earlier revision, but keeps concurrent changes.
+//! `stele restore-range` and the console's undo put keys back, but keep locks, leased keys and
+//! other clients' changes.
 
 use std::process::Stdio;
 
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use serde_json::{Value, json};
 use stele::proto::client::mvccpb::KeyValue;
 
 use crate::support::child::Command;
+use crate::support::client::Client;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::read_back;
-use crate::support::requests::put_request;
+use crate::support::requests::{get_request, put_request};
 use crate::support::wait::Wait;
+use crate::support::web::Web;
 use crate::tools::{Tool, run};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -40,12 +46,20 @@ async fn a_prefix_is_restored() {
     };
     let (last, _) = read_back::everything(&client, 0).await.expect("all keys");
     assert_eq!(
-        restore("many/", &["--dry-run"]),
+        restore("many/", &["--dry-run", "--delete-later-keys"]),
         "113 would be put back, 1 would be deleted"
     );
     let (revision, _) = read_back::everything(&client, 0).await.expect("all keys");
     assert_eq!(revision, last, "a dry run changes nothing");
-    assert_eq!(restore("many/", &[]), "113 put back, 1 deleted");
+    assert_eq!(
+        restore("many/", &[]),
+        "113 put back, 0 deleted, 1 skipped as they were created later"
+    );
+    assert_eq!(client.must(get_request("many/new")).await.count, 1);
+    assert_eq!(
+        restore("many/", &["--delete-later-keys"]),
+        "0 put back, 1 deleted"
+    );
     assert_eq!(restore("many/", &[]), "0 put back, 0 deleted");
     assert_eq!(restore("", &[]), "1 put back, 0 deleted");
     let (_, after) = read_back::everything(&client, 0).await.expect("all keys");
@@ -100,4 +114,101 @@ async fn a_key_that_was_changed_meanwhile_is_left_alone() {
 
     let told = run(Tool::Stele, &arguments);
     assert!(told.ends_with("1 put back, 0 deleted\n"), "{told}");
+}
+
+/// Ann releases a lock, and Bob takes it. Meanwhile a setting is deleted by mistake. Both leases
+/// live on. Returns the revisions before and after all that.
+async fn hand_over_a_lock(client: &Client) -> (i64, i64) {
+    const ANN: i64 = 0xa;
+    const BOB: i64 = 0xb;
+    let put = async |key: &'static str, lease| {
+        let answer = client
+            .must(put_request(&key.into(), &"".into(), lease))
+            .await;
+        answer.header.unwrap().revision
+    };
+    client.grant(ANN, 1000).await;
+    client.grant(BOB, 1000).await;
+    put("app/lock/a", ANN).await;
+    let before = put("app/setting", 0).await;
+
+    client.delete("app/", "app0").await;
+    put("app/lock/b", BOB).await;
+    (before, put("app/worker", BOB).await)
+}
+
+async fn keys(client: &Client) -> Vec<Bytes> {
+    let (_, all) = read_back::everything(client, 0).await.expect("all keys");
+    all.into_iter().map(|kv| kv.key).collect()
+}
+
+/// Undoes the changes of all keys after `from` and up to `to`. Returns the counts.
+async fn undo_in_console(server: &Server, from: i64, to: i64) -> Value {
+    let mut web = Web::connect(&server.address()).await.unwrap();
+    let headers = [("stele-console".to_owned(), "1".to_owned())];
+    let differences =
+        json!({"key": "AA==", "range_end": "AA==", "from_revision": from, "to_revision": to});
+    let body = json!({ "differences": differences }).to_string();
+    let response = web.send("POST", "/console/api/Console.Restore", &headers, body);
+    let body = response.await.unwrap().into_body().collect().await;
+    serde_json::from_slice(&body.unwrap().to_bytes()).unwrap()
+}
+
+async fn start_with_console() -> Server {
+    Server::start(Settings::new(Program::Stele).argument("--stele-console=write")).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_option_revives_a_released_lock_or_deletes_a_held_one() {
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    let client = server.client();
+    let (before, _) = hand_over_a_lock(&client).await;
+
+    let line = format!(
+        "restore-range app/ --revision={before} --delete-later-keys --overwrite --endpoints={}",
+        server.url()
+    );
+    let told = run(Tool::Stele, &Vec::from_iter(line.split(' ')));
+    assert_eq!(
+        keys(&client).await,
+        ["app/lock/b", "app/setting", "app/worker"]
+    );
+    for line in [
+        "skip app/lock/a: it was a lock or a candidacy\n",
+        "skip app/lock/b: a live lease holds it\n",
+    ] {
+        assert!(told.contains(line), "{told}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_consoles_undo_leaves_locks_alone() {
+    let server = start_with_console().await;
+    let client = server.client();
+    let (before, after) = hand_over_a_lock(&client).await;
+
+    let counts = undo_in_console(&server, before, after).await;
+    assert_eq!(
+        keys(&client).await,
+        ["app/lock/b", "app/setting", "app/worker"]
+    );
+    assert_eq!(
+        counts,
+        json!({"put": "1", "contenders": "1", "lease_lives": "2"})
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_consoles_undo_skips_a_key_that_was_written_and_deleted_again() {
+    let server = start_with_console().await;
+    let client = server.client();
+    client.put("job/done", "queued").await;
+    client.put("job/open", "queued").await;
+    let mistake = client.delete("job/", "job0").await;
+    client.put("job/done", "running").await;
+    client.delete("job/done", "").await;
+
+    let counts = undo_in_console(&server, mistake - 1, mistake).await;
+    assert_eq!(keys(&client).await, ["job/open"]);
+    assert_eq!(counts, json!({"put": "1", "changed_meanwhile": "1"}));
 }

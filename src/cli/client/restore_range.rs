@@ -1,4 +1,4 @@
-//! `restore-range`: resets the keys under a prefix to an earlier revision, on a running cluster.
+//! `restore-range`: puts the keys under a prefix back as they were at an earlier revision, on a running cluster.
 //!
 //! It lists the prefix at the old and the current revision in parallel, and passes the differences
 //! to [`crate::api::undo`]. It uses only etcd's API. The old keys come from the cluster's history,
@@ -24,6 +24,7 @@ use crate::proto::client::etcdserverpb::kv_client::KvClient;
 use crate::proto::client::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::client::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest, TxnRequest};
 use crate::proto::etcdserverpb as server;
+use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::mvccpb::KeyValue;
 use crate::state::storage::keys::successor;
 
@@ -49,7 +50,10 @@ pub(in crate::cli) struct RestoreRangeOptions {
     /// Print the changes without making them
     #[arg(long, action = ArgAction::SetTrue)]
     dry_run: bool,
-    /// Also reset keys that a client changes meanwhile
+    /// Also delete the keys that were created later, unless they have a lease
+    #[arg(long, action = ArgAction::SetTrue)]
+    delete_later_keys: bool,
+    /// Also put back keys that a client changes meanwhile
     #[arg(long, action = ArgAction::SetTrue)]
     overwrite: bool,
     #[command(flatten)]
@@ -72,6 +76,9 @@ impl RestoreRangeOptions {
                     eprintln!("With --from FILE, the old values come from a backup.");
                 }
             })?;
+        if totals.created_later > 0 {
+            eprintln!("With --delete-later-keys, the keys that were created later are deleted.");
+        }
         let summary = self.summary(&totals);
         match totals.changed_meanwhile {
             0 => Ok(summary),
@@ -106,7 +113,10 @@ impl RestoreRangeOptions {
                 }
                 _ => (None, now.page.pop_front()),
             };
-            if let Some(repair) = Repair::between(old.as_ref(), new.as_ref()) {
+            if let Some(mut repair) = Repair::between(old.as_ref(), new.as_ref()) {
+                if old.is_none() && !self.delete_later_keys {
+                    repair.skip.get_or_insert(RepairOutcome::CreatedLater);
+                }
                 undo.push(repair).await?;
             }
         }
@@ -117,6 +127,9 @@ impl RestoreRangeOptions {
         let UndoTotals { put, deleted, .. } = totals;
         let mut text = format!("{put} {done}put back, {deleted} {done}deleted");
         for (count, reason) in [
+            (totals.created_later, "they were created later"),
+            (totals.contenders, "they were locks or candidacies"),
+            (totals.lease_lives, "a live lease holds them"),
             (totals.lease_ended, "their lease has ended"),
             (totals.changed_meanwhile, "somebody changed them"),
         ] {
@@ -176,7 +189,12 @@ impl UndoTarget for RemoteTarget<'_> {
             return Ok(true);
         }
         if self.options.overwrite {
-            request.compare.clear();
+            // A deletion keeps its compare, because the key may have got a lease meanwhile.
+            let mut operations = request.success.iter();
+            request.compare.retain(|_| {
+                let operation = operations.next().and_then(|it| it.request.as_ref());
+                matches!(operation, Some(Op::RequestDeleteRange(_)))
+            });
         }
         let request = convert::<TxnRequest>(&request);
         let mut response = self.kv.txn(request.clone()).await;
@@ -203,6 +221,9 @@ impl UndoTarget for RemoteTarget<'_> {
             RepairOutcome::Deleted => ("delete", ""),
             RepairOutcome::LeaseEnded => ("skip", ": its lease has ended"),
             RepairOutcome::ChangedMeanwhile => ("skip", ": it was changed meanwhile"),
+            RepairOutcome::Contender => ("skip", ": it was a lock or a candidacy"),
+            RepairOutcome::LeaseLives => ("skip", ": a live lease holds it"),
+            RepairOutcome::CreatedLater => ("skip", ": it was created later"),
         };
         print(&format!("{action} {}{reason}\n", printable(key)));
     }

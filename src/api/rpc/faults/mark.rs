@@ -172,11 +172,11 @@ impl KeysAndLeases {
             .keys
             .values()
             .filter(|kv| !self.keys.contains_key(&kv.key));
-        let deletions = new.filter_map(|kv| Repair::between(None, Some(kv)));
+        let deletions = new.filter_map(|kv| Repair::unguarded(None, Some(kv)));
         let puts = self
             .keys
             .values()
-            .filter_map(|kv| Repair::between(Some(kv), current.keys.get(&kv.key)));
+            .filter_map(|kv| Repair::unguarded(Some(kv), current.keys.get(&kv.key)));
         deletions.chain(puts).collect()
     }
 }

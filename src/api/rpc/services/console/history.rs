@@ -9,7 +9,7 @@ use super::{ConsoleService, PAGE_BYTES, PAGE_ITEMS, READ_BYTES};
 use crate::api::rpc::access::{Call, Caller};
 use crate::api::rpc::services::local_undo::LocalUndo;
 use crate::api::rpc::status::{self, log_storage_error};
-use crate::api::undo::Repair;
+use crate::api::undo::{Repair, RepairOutcome};
 use crate::proto::console::{
     ChangesRequest, ChangesResponse, Difference, DifferencesRequest, DifferencesResponse,
     RestoreRequest, RestoreResponse, VersionsRequest, VersionsResponse,
@@ -24,6 +24,13 @@ const RESTORE_KEYS: usize = 1000;
 
 /// The list of changes grows by this many revisions, which fill its place on the screen.
 const PAGE_REVISIONS: usize = 20;
+
+/// What a page of differences is read for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Show,
+    Restore,
+}
 
 impl ConsoleService {
     pub(crate) async fn versions(&self, call: Call<VersionsRequest>) -> Result<VersionsResponse> {
@@ -51,7 +58,9 @@ impl ConsoleService {
         &self,
         call: Call<DifferencesRequest>,
     ) -> Result<DifferencesResponse> {
-        let (repairs, next) = self.repairs(&call.caller, call.message, PAGE_ITEMS).await?;
+        let (repairs, next) = self
+            .repairs(&call.caller, call.message, Purpose::Show)
+            .await?;
         let difference = |repair: Repair| Difference {
             is_created: repair.old.is_none(),
             is_deleted: repair.mod_revision == 0,
@@ -63,7 +72,7 @@ impl ConsoleService {
 
     pub(crate) async fn restore(&self, call: Call<RestoreRequest>) -> Result<RestoreResponse> {
         let (caller, request) = (call.caller, call.message.differences.unwrap_or_default());
-        let (repairs, next) = self.repairs(&caller, request, RESTORE_KEYS).await?;
+        let (repairs, next) = self.repairs(&caller, request, Purpose::Restore).await?;
         let (kv, caller) = (&*self.kv, &caller);
         let totals = LocalUndo { kv, caller }.run(repairs).await?;
         Ok(RestoreResponse {
@@ -71,6 +80,8 @@ impl ConsoleService {
             deleted: totals.deleted,
             lease_ended: totals.lease_ended,
             changed_meanwhile: totals.changed_meanwhile,
+            contenders: totals.contenders,
+            lease_lives: totals.lease_lives,
             next,
         })
     }
@@ -80,8 +91,12 @@ impl ConsoleService {
         &self,
         caller: &Caller,
         request: DifferencesRequest,
-        limit: usize,
+        purpose: Purpose,
     ) -> Result<(Vec<Repair>, Bytes)> {
+        let limit = match purpose {
+            Purpose::Show => PAGE_ITEMS,
+            Purpose::Restore => RESTORE_KEYS,
+        };
         let (from, to) = (request.from_revision, request.to_revision);
         if !(1..=to).contains(&from) {
             return Err(status::REVISIONS_OUT_OF_ORDER.into());
@@ -103,12 +118,24 @@ impl ConsoleService {
                     .chain(&new)
                     .map(|kv| kv.value.len())
                     .sum::<usize>();
-                repairs.extend(Repair::between(old.as_ref(), new.as_ref()));
+                let Some(mut repair) = Repair::between(old.as_ref(), new.as_ref()) else {
+                    continue;
+                };
+                if purpose == Purpose::Restore && has_changed_after(view, &key, to)? {
+                    repair.skip = Some(RepairOutcome::ChangedMeanwhile);
+                }
+                repairs.push(repair);
             }
             Ok((repairs, candidates.next.unwrap_or_default().into()))
         };
         self.read(caller, range, read).await
     }
+}
+
+/// A transaction's compare cannot tell this for a key that was put and deleted again.
+fn has_changed_after(view: &View, key: &[u8], revision: i64) -> Result<bool> {
+    let changed = view.change_candidates(&KeyRange::new(key, b""), revision, view.revision(), 1);
+    Ok(!changed.map_err(log_storage_error)?.keys.is_empty())
 }
 
 fn get(view: &View, key: &Bytes, revision: i64) -> Result<Option<KeyValue>> {

@@ -135,12 +135,14 @@ async function restore(comparison, status, signal) {
   const warning = [
     el("p", {}, `${extent} created between revisions ${from} and ${to}.`),
     note("A key is skipped if it has changed again or its lease has ended. Leaving this view stops the restore."),
+    note("Locks and candidacies are not put back, and no key is taken from a live lease."),
   ];
   if (!(await ask(`${undoTitle(comparison)} for ${scope}?`, "Undo", warning))) return;
   const differences = requestFor(comparison);
-  let totals = [0, 0, 0, 0];
+  let totals = [0, 0, 0, 0, 0, 0];
   const report = (/** @type {string} */ state) => {
-    const names = ["put back", "deleted", "skipped (lease ended)", "skipped (changed again)"];
+    const reasons = ["lease ended", "changed again", "lock or candidacy", "live lease"];
+    const names = ["put back", "deleted", ...reasons.map((reason) => `skipped (${reason})`)];
     const counts = names.flatMap((name, index) => (totals[index] || !index ? `${count(totals[index])} ${name}` : []));
     status.textContent = `${state}: ${counts.join(", ")}.`;
   };
@@ -148,7 +150,7 @@ async function restore(comparison, status, signal) {
     while (differences.key) {
       report("Restoring");
       const page = await call("Console.Restore", { differences }, signal);
-      const done = [page.put, page.deleted, page.lease_ended, page.changed_meanwhile];
+      const done = [page.put, page.deleted, page.lease_ended, page.changed_meanwhile, page.contenders, page.lease_lives];
       totals = totals.map((total, index) => total + Number(done[index] ?? 0));
       differences.key = page.next ?? "";
     }
