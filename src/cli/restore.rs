@@ -138,6 +138,7 @@ impl RestoreOptions {
             (_, true) => return unfit(wants_dir, &format!("{path:?} is a file")),
             _ => SnapshotFile::open(path, !self.skip_hash_check)?,
         };
+        let bootstrap = apart_from_etcdutl(bootstrap, &file)?;
         Self::create(&file, dir, bootstrap, bump)
     }
 
@@ -335,7 +336,7 @@ pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
     };
     let file = SnapshotFile::open(path, true)?;
     check_bump(&file, USUAL_BUMP)?;
-    let founding = founding(bootstrap, USUAL_BUMP);
+    let founding = founding(apart_from_etcdutl(bootstrap, &file)?, USUAL_BUMP);
     let restored = snapshot::restore(&file, &config.data_dir, &founding, |_| {})?;
     let snapshot::Restored { revision, keys } = restored;
     info!(file = %path.display(), keys, revision, "restored a snapshot");
@@ -362,6 +363,15 @@ fn check_bump(file: &SnapshotFile, bump: i64) -> Result<(), Failure> {
         return Err(Failure::new(EXIT_BAD_ARGS, text));
     }
     Ok(())
+}
+
+/// etcd's tool leaves a file's quotas out, so its member would accept writes that the others refuse.
+/// Another cluster id keeps that member out.
+fn apart_from_etcdutl(mut bootstrap: Bootstrap, file: &SnapshotFile) -> Result<Bootstrap, Failure> {
+    if bootstrap.members.len() > 1 && !snapshot::quotas(file)?.is_empty() {
+        bootstrap.identity.cluster_id ^= u64::from_be_bytes(*b"\0\0quotas");
+    }
+    Ok(bootstrap)
 }
 
 fn founding(bootstrap: Bootstrap, raise_revision_by: i64) -> Founding {

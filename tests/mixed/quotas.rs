@@ -10,6 +10,7 @@ use crate::hasty_settings;
 use crate::in_place::start_as;
 use crate::membership::assert_writes_are_read;
 use crate::replacement::has_got_snapshot;
+use crate::support::child::Command;
 use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::Program::{Etcd, Stele};
@@ -98,6 +99,42 @@ async fn a_converted_member_does_not_apply_writes_that_a_quota_has_refused() {
     start_as(&mut cluster.servers[2], Etcd).await;
     cluster.assert_agreement().await;
     assert!(has_got_snapshot(&cluster, 2).await);
+}
+
+/// etcdutl leaves the quotas out, so its member would accept the writes that the others refuse.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn etcd_gets_no_data_of_a_cluster_that_was_restored_with_quotas() {
+    let mut cluster = Cluster::start(&[Stele; 3], hasty_settings()).await;
+    run_until_it_succeeds(&cluster, SET).await;
+    let file = cluster.servers[0].data_dir().with_file_name("snapshot");
+    let saved = run(&cluster, &format!("snapshot save {}", file.display())).await;
+    assert!(saved.status.success(), "{}", printed(&saved));
+    cluster.kill_all();
+
+    let etcdutl = Etcd.path().with_file_name("etcdutl");
+    let tools = [Stele.path(), Stele.path(), etcdutl];
+    for (server, tool) in cluster.servers.iter_mut().zip(tools) {
+        server.wipe().unwrap();
+        let mut restore = Command::new(tool);
+        restore.args(server.member_restore_arguments(&file));
+        let restored = restore.arg("--bump-revision=0").output().unwrap();
+        assert!(restored.status.success(), "{}", printed(&restored));
+    }
+    cluster.servers[2].settings_mut().program = Etcd;
+    cluster.servers.iter_mut().for_each(|server| server.spawn());
+    cluster.wait_until_ready(0).await;
+    cluster.root(0).await.put("/a/1", "").await;
+
+    let wait = Wait::until("etcd is refused");
+    while !cluster.servers[2]
+        .log_tail()
+        .contains("cluster ID mismatch")
+    {
+        cluster.assert_running();
+        wait.again(cluster.servers[2].log_tail()).await;
+    }
+    assert!(!cluster.serves(2).await, "etcd has joined");
 }
 
 /// Runs a `stele` subcommand against member 0.
