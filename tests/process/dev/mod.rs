@@ -420,6 +420,16 @@ async fn json_may_have_both_numbers_and_surrogate_pairs() {
 }
 
 #[test]
+fn a_loaded_snapshot_keeps_its_revisions_and_its_history() {
+    let sandbox = Sandbox::new();
+    let script = r#""$STELE" dev --port 0 -- sh -c \
+            '"$STELE" put key first && "$STELE" put key second && "$STELE" snapshot save saved' &&
+        "$STELE" dev --port 0 --load saved -- "$STELE" get key --rev 2"#;
+    let (code, text) = output_of(sandbox.command("bash").args(["-c", script]));
+    assert!(code == 0 && text.contains("key\nfirst\n"), "{text}");
+}
+
+#[test]
 fn a_snapshot_may_come_from_a_pipe() {
     let sandbox = Sandbox::new();
     let script = r#"echo '/piped: v' |
