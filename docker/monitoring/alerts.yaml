@@ -24,7 +24,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has used 90 % of its limit: delete keys, compact or add space"
+          summary: "{{ $labels.instance }} has used 90 % of its limit: delete keys and compact, or add space"
       - alert: SteleDiskNearlyFull
         expr: >-
           stele_space_disk_free_bytes < etcd_mvcc_db_total_size_in_bytes / 10 + 128 * 1024 * 1024

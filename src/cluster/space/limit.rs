@@ -352,7 +352,7 @@ impl StoreLimit {
         match self.propose(Activate, self.alarm).await {
             Ok(()) => warn!(
                 store_bytes,
-                advice = "delete keys, compact history or add space, and the alarm clears \
+                advice = "delete keys and compact the history, or add space; the alarm clears \
                           itself; `stele top` shows the largest prefixes",
                 "the store {cause}: alarm NOSPACE raised"
             ),
