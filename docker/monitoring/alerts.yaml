@@ -75,13 +75,18 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has a damaged file and is not repaired yet: see its log"
+          summary: "{{ $labels.instance }} has a damaged file or wrong data, and is not repaired yet: see its log"
       # Every member reports the findings, also those about its peers.
       - alert: SteleMemberDataDiffers
         expr: max by (job, member) (stele_member_data_differs) == 1
         labels: {severity: critical}
         annotations:
           summary: "the data of member {{ $labels.member }} differs from the other members': follow the runbook"
+      - alert: SteleTwoHistories
+        expr: max by (job) (stele_peers_with_another_history) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "some members were wiped or restored, and others were not: follow the runbook"
       # The hour allows for the first comparison after the whole cluster was stopped.
       - alert: SteleComparisonOverdue
         expr: max by (job) (stele_hash_comparison_overdue_seconds) > 6 * 3600

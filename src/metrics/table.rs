@@ -573,6 +573,10 @@ metrics! {
         "stele_member_data_differs",
         "1 for each member whose keys differ from the majority's. The member is `unknown` if no majority agrees.",
     ).by(&["member"]);
+    STELE_PEERS_WITH_ANOTHER_HISTORY: IntGauge = metric(
+        "stele_peers_with_another_history",
+        "The number of members with which this member exchanges no raft message, because their history began differently.",
+    );
     STELE_VERSION: IntGaugeVec = metric(
         "stele_version",
         "Always 1; the label is stele's own version.",

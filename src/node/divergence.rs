@@ -1,7 +1,7 @@
-//! Keeps this member out of the cluster once its data differs from that of the etcd members.
+//! Keeps this member out of the cluster if its data differs, and no repair may replace it.
 //!
-//! The member stops, so it neither votes nor sends its state. A file records the reason, so that a
-//! supervisor that restarts the process does not bring the member back.
+//! The member stops, so it neither votes nor sends its state, and no snapshot replaces its store. A
+//! file records the reason, so that a supervisor that restarts the process does not bring it back.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -15,22 +15,36 @@ use crate::cluster::chores::{check_hash, compare_with_etcd};
 use crate::cluster::consensus::Consensus;
 use crate::state::storage::data_dir::sync_dir;
 
-/// Regularly compares this member's data with etcd's. If they differ, writes the reason to `file`
-/// and cancels `unfit`, which stops the member.
+/// Stops a member until an operator has decided about its data.
+#[derive(Clone)]
+pub(super) struct DivergenceStop {
+    pub(super) file: PathBuf,
+    /// Cancelling this stops the member.
+    pub(super) unfit: CancellationToken,
+}
+
+impl DivergenceStop {
+    /// `reason` follows "this member has stopped because" at each later start.
+    pub(super) fn stop_member(&self, reason: &str) {
+        if let Err(error) = record(&self.file, reason) {
+            let file = self.file.display();
+            error!(%file, %error, "cannot record the difference; do not start this member again");
+        }
+        self.unfit.cancel();
+    }
+}
+
+/// Regularly compares this member's data with etcd's, and stops the member if they differ.
 pub(super) async fn watch(
     consensus: Consensus,
     subject: check_hash::Subject,
-    file: PathBuf,
-    unfit: CancellationToken,
+    stop: DivergenceStop,
 ) {
     let Some(divergence) = compare_with_etcd::run(consensus, subject).await else {
         return;
     };
     error!(%divergence, "this member stops, because its data differs from etcd's");
-    if let Err(error) = record(&file, &divergence.to_string()) {
-        error!(file = %file.display(), %error, "cannot record the difference; do not start this member again");
-    }
-    unfit.cancel();
+    stop.stop_member(&divergence.to_string());
 }
 
 /// Fails if an earlier run has found a difference.

@@ -46,6 +46,9 @@ impl web::MemberProbe for Probe {
 
     fn read_linearizable(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
+            if self.consensus.is_quarantined() {
+                return Err(status::QUARANTINED.to_string());
+            }
             let passed = tokio::select! {
                 biased;
                 // etcd gives this error too, but only after the request timeout.

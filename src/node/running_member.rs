@@ -42,6 +42,7 @@ pub(super) struct RunningMember {
     pub(super) data_dir: Arc<DataDir>,
     pub(super) location: DirLocation,
     is_leaving: Arc<AtomicBool>,
+    is_outnumbered: Arc<AtomicBool>,
     pub(super) engine: Arc<Engine>,
     pub(super) store: Store,
     pub(super) limit: Arc<StoreLimit>,
@@ -145,6 +146,7 @@ impl RunningMember {
             limit,
             location,
             is_leaving: Arc::default(),
+            is_outnumbered: Arc::default(),
             identity,
             data_dir,
             engine,
@@ -211,6 +213,7 @@ impl RunningMember {
             markers: self.data_dir.markers(),
             inquiry: settings::inquiry(config),
             is_leaving: self.is_leaving.clone(),
+            is_outnumbered: self.is_outnumbered.clone(),
             incoming: self.incoming.clone(),
         }
     }

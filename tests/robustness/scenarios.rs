@@ -24,6 +24,7 @@ use crate::support::history::revision_of;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::proxy::Mode;
 use crate::support::read_back;
+use crate::support::rows::falsify_value;
 use crate::support::settings::random;
 use crate::support::wait::Wait;
 use crate::support::web::metric;
@@ -258,8 +259,7 @@ async fn issue_20615_nobody_renews_a_revoked_lease() {
     run(plan, &faults).await;
 }
 
-/// Gives a member a data directory from another cluster with the same ids, so raft accepts its log
-/// although its keys differ. The periodic check must raise an alarm, and the initial check must
+/// One member has a wrong value. The periodic check must raise an alarm, and the initial check must
 /// stop the member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; `make robustness` runs it"]
@@ -268,30 +268,12 @@ async fn a_member_with_different_data_is_detected() {
     plan.arguments.push("--corrupt-check-time=1s");
     let mut cluster = plan.start_cluster().await;
     let odd = 0;
-    let dir = cluster.servers[odd].data_dir();
-    let saved = dir.with_extension("saved");
-    // Build two clusters, one after the other. The first gets fewer puts, so a member with its data
-    // looks like a lagging follower in the second.
-    for puts in [5, 50] {
-        // Both clusters must be in the same term, or raft would notice that their logs differ.
-        while cluster.status(odd).await.map(|status| status.raft_term) != Some(2) {
-            restart_empty(&mut cluster).await;
-        }
-        let client = cluster.servers[cluster.leader().await].client();
-        for number in 0..puts {
-            client.put(format!("{puts}/{number}"), "value").await;
-        }
-        cluster.servers[odd].kill();
-        if puts == 5 {
-            std::fs::rename(&dir, &saved).unwrap();
-            std::fs::create_dir(&dir).unwrap();
-            restart_empty(&mut cluster).await;
-        }
-    }
-    cluster.kill_all();
-    std::fs::remove_dir_all(&dir).unwrap();
-    std::fs::rename(&saved, &dir).unwrap();
-    cluster.restart_all().await;
+    let client = cluster.servers[odd].client();
+    client.put("key", "right").await;
+    client.compact(client.put("later", "").await).await;
+    cluster.servers[odd].stop().await;
+    falsify_value(&cluster.servers[odd], "key", "right", "wrong");
+    cluster.servers[odd].restart().await;
     let leader = cluster.servers[cluster.leader().await].client();
     let odd_id = cluster.id(odd, &leader).await;
     let wait = Wait::until("an alarm is raised").every_ms(100);
@@ -339,14 +321,6 @@ async fn a_hash_that_takes_over_a_minute_is_compared() {
     {
         wait.again(cluster.servers[0].log_tail()).await;
     }
-}
-
-async fn restart_empty(cluster: &mut Cluster) {
-    cluster.kill_all();
-    for server in &mut cluster.servers {
-        server.wipe().unwrap();
-    }
-    cluster.restart_all().await;
 }
 
 /// Puts some keys and deletes one. Returns the revision of the deletion.

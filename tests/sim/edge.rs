@@ -47,6 +47,7 @@ impl From<ReadRefusal> for Failure {
     fn from(refusal: ReadRefusal) -> Failure {
         match refusal {
             ReadRefusal::Barrier(error) => error.into(),
+            ReadRefusal::Quarantined => ProposeError::NoLeader.into(),
             ReadRefusal::Token(_) => Failure::UnknownToken,
             ReadRefusal::Denied(denied) => ProposeError::Rejected(denied.into()).into(),
         }

@@ -35,6 +35,7 @@
 //! | a request is allowed or denied according to the users and roles that existed while it ran | `tests/sim/accounts.rs`: `allows` | AUT-28, AUT-37 |
 //! | a token works on every member until it is invalidated | `tests/sim/accounts.rs`: `may_be_lost` | AUT-24 |
 //! | a wiped member stops before it votes or acknowledges anything | `tests/sim/damage.rs`: `check_silence` | Raft paper, figure 2: persistent state |
+//! | members with different histories exchange no message; a member with wrong data answers no read | `tests/sim/cases/differing.rs` | invariants 13 and 23 of ARCHITECTURE.md |
 //! | a truncated log is refused; a log after a crash never is, even if the store was ahead of it | `tests/sim/damage.rs`: `check_start` | the same |
 //! | while faults last, a sound majority takes a write within ten election timeouts | `tests/sim/lasting.rs`: `probe` | invariant 17 of ARCHITECTURE.md |
 //! | once all faults are repaired, every member serves clients, and all have the same data | `tests/sim/ending.rs`: `compare_members` | MNT-22 |
@@ -120,9 +121,12 @@ pub enum Fault {
     HideLateDisk,
     /// A store is flushed although its log lacks applied entries.
     FlushBeforeLog,
+    /// Messages do not say how their sender's history began.
+    NoHistoryId,
 }
 
 impl Fault {
+    /// The faults that random runs can find. They never wipe a majority, which `NoHistoryId` needs.
     const ALL: [Fault; 15] = [
         Fault::AcknowledgeBeforeSync,
         Fault::ReadWithoutIndex,

@@ -21,6 +21,7 @@ pub fn is_like_etcd(seed: u64, member_id: u64) -> bool {
 pub fn strip(message: &mut Message) {
     use MessageType::{MsgAppend, MsgHeartbeat};
     message.commit_term = 0;
+    strip_history_id(message);
     if !matches!(message.msg_type, MsgAppend | MsgHeartbeat) {
         message.commit = 0;
     }
@@ -40,6 +41,10 @@ pub fn strip_reminder(message: &mut Message) {
     if !message.reject {
         message.reject_hint = 0;
     }
+}
+
+pub fn strip_history_id(message: &mut Message) {
+    message.priority = 0;
 }
 
 /// A model of the member list, which follows the log.

@@ -152,6 +152,9 @@ impl World {
         if self.around.fault == Some(Fault::NoReminder) {
             mixed::strip_reminder(&mut message);
         }
+        if self.around.fault == Some(Fault::NoHistoryId) {
+            mixed::strip_history_id(&mut message);
+        }
         if self.around.fault == Some(Fault::HideLateDisk) && mixed::reports_late_disk(&message) {
             message.reject = false;
         }

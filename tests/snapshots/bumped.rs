@@ -8,6 +8,7 @@ use crate::support::child::Command;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_if_unchanged;
+use crate::support::rows::remove_history_id;
 use crate::tools::{Tool, run};
 use crate::workload::Workload;
 use crate::{restored, save};
@@ -143,6 +144,7 @@ async fn a_member_without_the_row_is_not_corrupt() {
         let mut arguments = server.member_restore_arguments(file);
         arguments.extend(flags.iter().map(ToString::to_string));
         run(Tool::Stele, &arguments);
+        remove_history_id(server);
     };
     let settings = Settings::new(Program::Stele).log_level("info");
     let settings = settings.argument("--feature-gates=InitialCorruptCheck=true");

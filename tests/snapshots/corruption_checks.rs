@@ -1,15 +1,15 @@
-//! Tests etcd's two corruption checks, on members that were restored from different snapshots.
+//! Tests etcd's two corruption checks, on members with an edited row.
 
 use stele::proto::client::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 
-use crate::differing::{log_of, restore_each};
-use crate::support::process::{Program, Settings};
+use crate::differing::{log_of, stopped_cluster, with_raised_revisions};
+use crate::support::rows::falsify_value;
 use crate::support::wait::Wait;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_periodic_check_blames_a_leader_whose_revision_is_wrong() {
-    let (short, long): (&[&str], &[&str]) = (&["a"], &["a", "a"]);
-    let mut cluster = restore_each(&[short, long, long], Settings::new(Program::Stele)).await;
+    let mut cluster = with_raised_revisions([0, 1, 1]).await;
+    cluster.restart_all().await;
     let client = cluster.servers[1].client();
     let expected = AlarmMember {
         member_id: cluster.id(0, &client).await,
@@ -35,8 +35,9 @@ async fn the_periodic_check_blames_a_leader_whose_revision_is_wrong() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_initial_check_stops_a_member_that_differs_and_waits_for_its_own_connection() {
-    let settings = Settings::new(Program::Stele);
-    let mut cluster = restore_each(&[&["wrong"], &["right"]], settings).await;
+    let mut cluster = stopped_cluster(2).await;
+    falsify_value(&cluster.servers[0], "key", "right", "wrong");
+    cluster.restart_all().await;
     let [member, peer] = &mut cluster.servers[..] else {
         unreachable!("two were started");
     };

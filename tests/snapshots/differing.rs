@@ -1,55 +1,88 @@
-//! Members compare their hashes in each scrub period. A member gets different data here by being
-//! restored from another snapshot than its peers.
+//! Members compare their hashes in each scrub period. These tests cover the schedule, and who is
+//! named. [`crate::healing`] covers what a named member does.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
 
-use stele::proto::client::etcdserverpb::AlarmRequest;
+use stele::proto::client::etcdserverpb::MoveLeaderRequest;
 
-use crate::save;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
+use crate::support::rows::{falsify_value, raise_revision};
 use crate::support::wait::Wait;
 use crate::support::web::{fetch, metric};
-use crate::tools::{Tool, run};
 
 const COMPARISONS: &str = "stele_hash_comparisons_total";
 const OVERDUE: &str = "stele_hash_comparison_overdue_seconds";
 const INCONSISTENCY: &str = "data inconsistency";
 
+pub const SHORT_PERIOD: &str = "--stele-scrub-period=1s";
+
+/// Keeps a wrong member in quarantine, so that a test can look at it.
+pub const NO_REPAIR: &str = "--stele-max-repairs=0";
+
 fn settings() -> Settings {
-    Settings::new(Program::Stele).argument("--stele-scrub-period=1s")
+    Settings::new(Program::Stele).argument(SHORT_PERIOD)
 }
 
-/// Starts a cluster in which each member has had its own list of values put into one key.
-async fn cluster_with(values: [&[&'static str]; 3]) -> Cluster {
-    restore_each(&values, settings()).await
+/// A stopped cluster in which `key` has the value `right`. Only the peers know that value, because the
+/// history is compacted.
+pub async fn stopped_cluster(size: usize) -> Cluster {
+    let settings = Settings::new(Program::Stele).log_level("info");
+    let mut cluster = Cluster::start(&vec![Program::Stele; size], settings).await;
+    let client = cluster.root(0).await;
+    client.put("key", "right").await;
+    client.compact(client.put("later", "").await).await;
+    stop_all(&mut cluster).await;
+    cluster
 }
 
-/// Like [`cluster_with`], for any size and settings.
-pub async fn restore_each(values: &[&[&'static str]], settings: Settings) -> Cluster {
-    let dir = tempfile::tempdir().unwrap();
-    let file = |number: usize| dir.path().join(number.to_string());
-    for (number, values) in values.iter().enumerate() {
-        save_values(values, &file(number)).await;
+/// Stops all members, once each has applied all writes.
+pub async fn stop_all(cluster: &mut Cluster) {
+    for number in cluster.voters() {
+        cluster.wait_until_ready(number).await;
+    }
+    for server in &mut cluster.servers {
+        server.stop().await;
+    }
+}
+
+pub fn add_arguments(server: &mut Server, arguments: &[&str]) {
+    let arguments = arguments.iter().map(ToString::to_string);
+    server.settings_mut().arguments.extend(arguments);
+}
+
+/// Starts all members. Only `comparer` compares, and it is a follower, so nothing is found yet.
+pub async fn start_with_comparer(cluster: &mut Cluster, comparer: usize, arguments: &[&str]) {
+    let mut others = cluster.voters();
+    others.retain(|number| *number != comparer);
+    for number in &others {
+        add_arguments(&mut cluster.servers[*number], &["--stele-scrub-period=0"]);
+        cluster.servers[*number].spawn();
+    }
+    for number in others {
+        cluster.wait_until_ready(number).await;
     }
 
-    let restore = |number: usize, server: &mut Server| {
-        run(Tool::Stele, &server.member_restore_arguments(&file(number)));
-    };
-    Cluster::start_with(&vec![Program::Stele; values.len()], settings, restore).await
+    add_arguments(&mut cluster.servers[comparer], &[SHORT_PERIOD]);
+    add_arguments(&mut cluster.servers[comparer], arguments);
+    cluster.restart(comparer, None).await;
 }
 
-async fn save_values(values: &[&'static str], file: &Path) {
-    let source = Server::start(Settings::new(Program::Stele)).await;
-    for value in values {
-        source.client().put("key", *value).await;
-    }
-    save(Tool::Stele, &source, file);
+/// Unlike [`Cluster::lead`], this does not need the member to keep the leadership.
+pub async fn hand_over_to(cluster: &Cluster, number: usize) {
+    let target_id = cluster.id(number, &cluster.servers[number].client()).await;
+    let leader = cluster.leader().await;
+    let moved = cluster.ask(leader, MoveLeaderRequest { target_id }).await;
+    moved.expect("the leadership moves");
 }
 
-async fn hex_id(cluster: &Cluster, number: usize) -> String {
+pub async fn compare_under(cluster: &mut Cluster, leader: usize, arguments: &[&str]) {
+    start_with_comparer(cluster, leader, arguments).await;
+    hand_over_to(cluster, leader).await;
+}
+
+pub async fn hex_id(cluster: &Cluster, number: usize) -> String {
     let id = cluster.id(number, &cluster.servers[number].client()).await;
     format!("{id:x}")
 }
@@ -64,7 +97,7 @@ async fn named_by(server: &Server) -> BTreeSet<String> {
     page.lines().filter_map(label).collect()
 }
 
-async fn wait_until_named(server: &Server, expected: &[&str]) {
+pub async fn wait_until_named(server: &Server, expected: &[&str]) {
     let wait = Wait::until("the metric names these members");
     while let named = named_by(server).await
         && !named.iter().eq(expected)
@@ -87,15 +120,18 @@ pub fn log_of(server: &Server) -> String {
     fs::read_to_string(server.log_path()).unwrap()
 }
 
-/// Checks that the leader's log and the metrics of all members name `odd`, and no other member.
-async fn assert_found(cluster: &Cluster, leader: usize, odd: usize) {
-    cluster.lead(leader).await;
-    wait_for_comparisons(&cluster.servers[leader]).await;
-
-    let id = hex_id(cluster, odd).await;
-    for server in &cluster.servers {
-        wait_until_named(server, &[&id]).await;
+pub async fn wait_for_log(server: &Server, words: &str) {
+    let wait = Wait::until("the log has these words");
+    while !log_of(server).contains(words) {
+        wait.again((words, server.log_tail())).await;
     }
+}
+
+/// Checks that the log and the metric of `leader` name `odd`, and no other member.
+async fn assert_found(cluster: &Cluster, leader: usize, odd: usize) {
+    let id = hex_id(cluster, odd).await;
+    wait_until_named(&cluster.servers[leader], &[&id]).await;
+
     let log = log_of(&cluster.servers[leader]);
     let named = log.lines().filter(|line| line.contains("hash differs"));
     let named = Vec::from_iter(named);
@@ -108,18 +144,19 @@ async fn assert_found(cluster: &Cluster, leader: usize, odd: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_another_value_is_named_until_it_is_replaced() {
-    let mut cluster = cluster_with([&["right"], &["right"], &["wrong"]]).await;
-    assert_found(&cluster, 0, 2).await;
-    assert_found(&cluster, 2, 2).await;
-
+    let mut cluster = stopped_cluster(3).await;
+    falsify_value(&cluster.servers[2], "key", "right", "wrong");
+    for server in &mut cluster.servers {
+        add_arguments(server, &[SHORT_PERIOD, NO_REPAIR]);
+        server.spawn();
+    }
+    cluster.wait_until_ready(0).await;
+    let id = hex_id(&cluster, 2).await;
     for server in &cluster.servers {
-        server.client().put("still", "writable").await;
-        let alarms = server.client().must(AlarmRequest::default()).await.alarms;
-        assert_eq!(alarms, []);
+        wait_until_named(server, &[&id]).await;
     }
 
     // The finding outlasts a restart of all members, although the odd one can no longer be compared.
-    let id = hex_id(&cluster, 2).await;
     cluster.kill_all();
     Server::restart_all(&mut cluster.servers[..2])
         .await
@@ -130,45 +167,77 @@ async fn a_member_with_another_value_is_named_until_it_is_replaced() {
 
     cluster.remove(2, 0).await;
     cluster.join(2, Program::Stele, 0).await;
-    cluster.lead(0).await;
-    wait_for_comparisons(&cluster.servers[0]).await;
-    for server in &cluster.servers {
+    for server in &cluster.servers[..2] {
         wait_until_named(server, &[]).await;
     }
+}
+
+/// A stopped cluster whose members' revisions are higher by these amounts.
+pub async fn with_raised_revisions(amounts: [i64; 3]) -> Cluster {
+    let cluster = stopped_cluster(3).await;
+    for (server, amount) in cluster.servers.iter().zip(amounts) {
+        raise_revision(server, amount);
+    }
+    cluster
 }
 
 /// Without further writes, the member with the lower revision has no hash at the higher one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_another_revision_is_named_in_an_idle_cluster() {
-    let (short, long): (&[&str], &[&str]) = (&["a"], &["a", "a"]);
-    for values in [[short, short, long], [long, long, short]] {
-        let cluster = cluster_with(values).await;
-        assert_found(&cluster, 0, 2).await;
-        assert_found(&cluster, 2, 2).await;
+    for amounts in [[0, 0, 1], [1, 1, 0]] {
+        for leader in [0, 2] {
+            let mut cluster = with_raised_revisions(amounts).await;
+            compare_under(&mut cluster, leader, &[NO_REPAIR]).await;
+            assert_found(&cluster, leader, 2).await;
+        }
     }
 }
 
 /// The members with the lower revision refuse that compaction, so no hash is comparable afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compaction_to_the_higher_revision_hides_no_member() {
-    let (short, long): (&[&str], &[&str]) = (&["a"], &["a", "a"]);
-    for (values, higher) in [([short, short, long], 2), ([long, long, short], 0)] {
-        let cluster = cluster_with(values).await;
-        let client = cluster.servers[higher].client();
-        client.compact(3).await;
-        assert_found(&cluster, 0, 2).await;
-        assert_found(&cluster, 2, 2).await;
+    for (amounts, higher) in [([0, 0, 1], 2), ([1, 1, 0], 0)] {
+        for leader in [0, 2] {
+            let mut cluster = with_raised_revisions(amounts).await;
+            cluster.restart_all().await;
+            let client = cluster.servers[higher].client();
+            client.compact(4).await;
+            client.put("later", "write").await;
+            stop_all(&mut cluster).await;
 
-        client.put("later", "write").await;
-        assert_found(&cluster, 0, 2).await;
-        assert_found(&cluster, 2, 2).await;
+            compare_under(&mut cluster, leader, &[NO_REPAIR]).await;
+            assert_found(&cluster, leader, 2).await;
+        }
     }
 }
 
+/// The leader may be the only member that has all writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_from_which_the_cluster_is_rebuilt_is_no_longer_named() {
-    let mut cluster = cluster_with([&["right"], &["wrong"], &["wrong"]]).await;
-    assert_found(&cluster, 0, 0).await;
+async fn members_with_different_lower_revisions_are_no_majority() {
+    let mut cluster = with_raised_revisions([6, 3, 0]).await;
+    compare_under(&mut cluster, 0, &[]).await;
+    wait_until_named(&cluster.servers[0], &["unknown"]).await;
+    assert!(!log_of(&cluster.servers[0]).contains("hash differs"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_with_the_same_lower_revision_and_other_keys_are_no_majority() {
+    let mut cluster = with_raised_revisions([3, 0, 0]).await;
+    falsify_value(&cluster.servers[2], "key", "right", "wrong");
+    compare_under(&mut cluster, 0, &[]).await;
+    wait_until_named(&cluster.servers[0], &["unknown"]).await;
+    assert!(!log_of(&cluster.servers[0]).contains("hash differs"));
+}
+
+/// The operator finds that the majority is wrong.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_from_which_the_cluster_is_rebuilt_serves_and_is_no_longer_named() {
+    let mut cluster = stopped_cluster(3).await;
+    for server in &cluster.servers[1..] {
+        falsify_value(server, "key", "right", "wrong");
+    }
+    compare_under(&mut cluster, 0, &[NO_REPAIR]).await;
+    wait_for_log(&cluster.servers[0], "this member is damaged").await;
     cluster.force_new(0).await;
 
     // This member never starts, so no complete comparison can withdraw the finding.
@@ -200,9 +269,15 @@ async fn a_stop_ends_the_call_for_a_hash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_leader_does_not_blame_its_only_follower() {
-    let mut cluster = cluster_with([&["wrong"], &["right"], &["right"]]).await;
-    cluster.lead(0).await;
-    cluster.servers[2].kill();
+    let mut cluster = stopped_cluster(3).await;
+    falsify_value(&cluster.servers[0], "key", "right", "wrong");
+    add_arguments(&mut cluster.servers[0], &[SHORT_PERIOD, NO_REPAIR]);
+    Server::restart_all(&mut cluster.servers[..2])
+        .await
+        .unwrap();
+    let target_id = cluster.id(0, &cluster.servers[0].client()).await;
+    // This fails if the first member leads already.
+    let _ = cluster.ask(1, MoveLeaderRequest { target_id }).await;
 
     let wait = Wait::until("the difference is undecided");
     while !named_by(&cluster.servers[0]).await.contains("unknown") {

@@ -9,6 +9,8 @@ mod bumped;
 mod corruption_checks;
 mod damaged_restore;
 mod differing;
+mod healing;
+mod histories;
 mod inspect;
 mod kills;
 mod no_hard_links;

@@ -19,6 +19,7 @@ pub mod process;
 pub mod proxy;
 pub mod read_back;
 pub mod requests;
+pub mod rows;
 pub mod settings;
 pub mod volume;
 pub mod wait;

@@ -140,6 +140,8 @@ refusals! {
     HISTORY_FAILED = Unavailable, "stele: failed to read the watched history";
     // This indicates corruption that no checksum detected.
     RECORD_DAMAGED = Unknown, "stele: a stored record does not decode";
+    QUARANTINED = Unavailable, "stele: this member serves nothing, because its data is wrong or has \
+        another history than the cluster's; use another member, and see this member's log";
     CONSOLE_ONLY = Unimplemented, "stele: this service is private to the web console";
     FAULTS_OFF = Unimplemented, "stele: this server has no faults, marks or resets; \
         start it with --stele-faults, or use `stele dev`";
@@ -416,6 +418,18 @@ impl From<ProposeError> for Status {
             ProposeError::Stopped => STOPPED,
         }
         .into()
+    }
+}
+
+/// The refusal of a member in quarantine. With the code of a detour, etcd's Go client also repeats a
+/// write on its next endpoint (GEN-13).
+pub(super) fn of_quarantine(is_detour: bool) -> Refusal {
+    if !is_detour {
+        return QUARANTINED;
+    }
+    Refusal {
+        code: Code::DeadlineExceeded,
+        ..QUARANTINED
     }
 }
 

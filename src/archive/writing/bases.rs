@@ -86,6 +86,10 @@ async fn write_base(run: &OpenRun<'_>, last: Moment) -> Result<BaseName, Archive
     // The base must not appear before the segments up to its index. Otherwise the next leader could
     // continue from an earlier entry, and miss the base.
     run.until_uploaded(moment.index).await;
+    if run.history.is_store_wrong() {
+        let reason = "gave up a base, because this member's data is wrong";
+        return Err(std::io::Error::other(reason).into());
+    }
     upload.finish().await?;
 
     *run.base_size.lock() = Some(size);

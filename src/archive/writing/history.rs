@@ -172,6 +172,11 @@ impl LocalHistory {
         ClockStep::between(Moment { time_ms, ..from }, to.time())
     }
 
+    /// Whether the store's data was found wrong. The log's entries are right even then.
+    pub(super) fn is_store_wrong(&self) -> bool {
+        self.store.engine().wrong_data().is_some()
+    }
+
     /// The free space on the store's disk.
     pub(super) fn free_bytes(&self) -> u64 {
         self.store.engine().free_bytes()

@@ -7,10 +7,14 @@
 //! The same entries must also lead to the same revision, and to the same compacted revision. A peer
 //! that has a lower one although it has the entries differs from this member. So does a peer that is
 //! ahead of the cluster.
+//!
+//! Peers that differ from this member need not agree with each other. If they are enough for a
+//! majority, they are compared again among themselves, at a revision of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use thiserror::Error;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -22,7 +26,7 @@ use super::hashes::{
 use crate::cluster::consensus::Consensus;
 use crate::cluster::peers::{HashPace, HashReply, Peers};
 use crate::cluster::space::{BackgroundHashError, hash_in_background};
-use crate::proto::etcdserverpb::HashKvResponse;
+use crate::proto::etcdserverpb::{HashKvResponse, Member};
 use crate::state::mvcc::{ReadError, applied_in};
 
 /// A peer that needs longer than this to apply the entries is left out.
@@ -40,6 +44,8 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 /// disk may be slower, or its cache cold.
 const SLOWEST_PEER_FACTOR: u32 = 10;
 
+const SPOILED: &str = "a compaction came between the members' hashes";
+
 /// Why no member was compared.
 #[derive(Debug, Error)]
 pub(crate) enum ComparisonError {
@@ -51,56 +57,44 @@ pub(crate) enum ComparisonError {
     NoQuorum(String),
 }
 
-/// What a member has at the compared revision. Members with the same data have equal values.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Content {
-    Hash(u32),
-    /// It has applied the same entries as the comparing member, but has a lower revision or an
-    /// earlier compaction.
-    LowerRevision,
-    /// It had a higher revision, or a later compaction, than the comparing member had afterwards.
-    HigherRevision,
-}
-
 pub(crate) struct HashComparison {
     pub(crate) revision: i64,
-    own_id: u64,
-    /// Includes this member, and lacks the peers that could not be compared.
-    contents: BTreeMap<u64, Content>,
-    voters: Vec<u64>,
+    /// This member, and the peers that have the same data.
+    like_own: BTreeSet<u64>,
+    unlike_own: BTreeSet<u64>,
+    /// See [`HashComparison::majority`].
+    majority: Option<BTreeSet<u64>>,
     /// The peers that could not be compared.
     pub(crate) missing: BTreeSet<u64>,
 }
 
 impl HashComparison {
-    /// The members whose data differs from that of a majority of the voters. `None` if no majority is
-    /// known to agree. Learners do not count, because each began as a copy of a voter.
+    /// The members that are shown to have the same data, if they include a majority of the voters.
+    pub(crate) fn majority(&self) -> Option<&BTreeSet<u64>> {
+        self.majority.as_ref()
+    }
+
+    /// The members that were compared, and are not in the majority. `None` if there is no majority.
     pub(crate) fn differing_from_majority(&self) -> Option<BTreeSet<u64>> {
-        let votes = self.voters.iter().filter_map(|id| self.contents.get(id));
-        let votes: Vec<Content> = votes.copied().collect();
-        for candidate in &votes {
-            let count = votes.iter().filter(|vote| *vote == candidate).count();
-            if count > self.voters.len() / 2 {
-                return Some(self.differing_from(*candidate));
-            }
-        }
-        None
+        Some(&(&self.like_own | &self.unlike_own) - self.majority()?)
     }
 
     /// The members whose data differs from this member's.
     pub(crate) fn differing_from_own(&self) -> BTreeSet<u64> {
-        self.differing_from(self.contents[&self.own_id])
+        self.unlike_own.clone()
     }
 
     /// All members at the time of the comparison.
     pub(crate) fn members(&self) -> BTreeSet<u64> {
-        self.contents.keys().chain(&self.missing).copied().collect()
+        &(&self.like_own | &self.unlike_own) | &self.missing
     }
+}
 
-    fn differing_from(&self, expected: Content) -> BTreeSet<u64> {
-        let differing = self.contents.iter().filter(|(_, it)| **it != expected);
-        differing.map(|(id, _)| *id).collect()
-    }
+/// Learners do not count, because each began as a copy of a voter.
+fn is_majority(ids: &BTreeSet<u64>, members: &[Member]) -> bool {
+    let voters = Vec::from_iter(members.iter().filter(|member| !member.is_learner));
+    let included = voters.iter().filter(|voter| ids.contains(&voter.id));
+    included.count() > voters.len() / 2
 }
 
 /// Compares all members, and logs the peers that give no hash. [`HashPace::Background`] is only for
@@ -125,15 +119,9 @@ pub(crate) async fn compare(
         pace,
     };
     let members = subject.published.members();
-    let mut calls = JoinSet::new();
-    let mut asked = BTreeSet::new();
-    for id in members.iter().map(|member| member.id) {
-        if id != subject.member_id {
-            let peers = subject.peers.clone();
-            calls.spawn(async move { (id, question.ask(&peers, id).await) });
-            asked.insert(id);
-        }
-    }
+    let mut asked = BTreeSet::from_iter(members.iter().map(|member| member.id));
+    asked.remove(&subject.member_id);
+    let calls = question.ask_all(&subject.peers, &asked);
 
     let began = Instant::now();
     let own = match pace {
@@ -152,45 +140,88 @@ pub(crate) async fn compare(
         ..own.answer
     };
 
-    let mut contents = BTreeMap::from([(subject.member_id, Content::Hash(own.answer.hash))]);
+    let mut like_own = BTreeSet::from([subject.member_id]);
+    let mut unlike_own = BTreeSet::new();
     for (id, reply) in replies {
-        let content = match reply {
-            Reply::Hash(response) => content_of(own.answer_in(&response), own.answer, now),
-            Reply::Behind => Some(Content::LowerRevision),
-            Reply::Compacted if now.compact_revision <= own.at => Some(Content::HigherRevision),
+        let agrees = match reply {
+            Reply::Hash(response) => agrees(own.answer_in(&response), own.answer, now),
+            Reply::Behind => Some(false),
+            Reply::Compacted if now.compact_revision <= own.at => Some(false),
             Reply::Compacted => None,
         };
-        match content {
-            Some(content) => _ = contents.insert(id, content),
-            None => warn_of_failure(id, "a compaction came between the members' hashes"),
+        match agrees {
+            Some(true) => _ = like_own.insert(id),
+            Some(false) => _ = unlike_own.insert(id),
+            None => warn_of_failure(id, SPOILED),
         }
     }
 
-    asked.retain(|id| !contents.contains_key(id));
-    let voters = members.iter().filter(|member| !member.is_learner);
+    let majority = if is_majority(&like_own, &members) {
+        Some(like_own.clone())
+    } else {
+        majority_among(&subject.peers, unlike_own.clone(), &members, pace, patience).await
+    };
     Ok(HashComparison {
         revision: own.at,
-        own_id: subject.member_id,
-        contents,
-        voters: voters.map(|member| member.id).collect(),
-        missing: asked,
+        missing: &(&asked - &like_own) - &unlike_own,
+        like_own,
+        unlike_own,
+        majority,
     })
 }
 
-/// `None` if the peer's hash is not comparable. `now` has this member's revisions, read after all peers
-/// have responded.
-fn content_of(peer: Answer, own: Answer, now: Answer) -> Option<Content> {
-    let is_comparable = peer.compact_revision == own.compact_revision;
+/// Whether a peer has this member's data. `None` if its hash is not comparable. `now` has this
+/// member's revisions, read after all peers have responded.
+fn agrees(peer: Answer, own: Answer, now: Answer) -> Option<bool> {
     let is_ahead = peer.revision > now.revision || peer.compact_revision > now.compact_revision;
-
-    // A different hash comes first, because it does not depend on the moment of the response.
-    if is_comparable && peer.hash != own.hash {
-        return Some(Content::Hash(peer.hash));
-    }
     if is_ahead {
-        return Some(Content::HigherRevision);
+        return Some(false);
     }
-    is_comparable.then_some(Content::Hash(peer.hash))
+    let is_comparable = peer.compact_revision == own.compact_revision;
+    is_comparable.then_some(peer.hash == own.hash)
+}
+
+/// Finds a majority that agrees among the peers in `candidates`.
+///
+/// Each round asks for the hashes at the highest revision of any candidate. At a lower one, a peer that
+/// lacks later writes would agree with a peer that has them. The peers that do not reach the revision
+/// are the candidates of the next round.
+async fn majority_among(
+    peers: &Peers,
+    mut candidates: BTreeSet<u64>,
+    members: &[Member],
+    pace: HashPace,
+    patience: Duration,
+) -> Option<BTreeSet<u64>> {
+    while is_majority(&candidates, members) {
+        let asking = candidates
+            .iter()
+            .map(|id| Question::of_peer(peers, *id, pace));
+        let questions = timeout(patience, join_all(asking)).await.ok()?;
+        let questions = questions.into_iter().flatten();
+        let question = questions.max_by_key(|it| (it.revision, it.compacted_revision))?;
+        let calls = question.ask_all(peers, &candidates);
+
+        let mut groups = BTreeMap::<_, BTreeSet<u64>>::new();
+        let mut behind = BTreeSet::new();
+        for (id, reply) in collect(calls, candidates.clone(), patience).await {
+            match reply {
+                Reply::Hash(response) => {
+                    let data = (response.hash, response.compact_revision);
+                    groups.entry(data).or_default().insert(id);
+                }
+                Reply::Behind => _ = behind.insert(id),
+                Reply::Compacted => warn_of_failure(id, SPOILED),
+            }
+        }
+
+        let majority = groups.into_values().find(|ids| is_majority(ids, members));
+        if majority.is_some() || behind == candidates {
+            return majority;
+        }
+        candidates = behind;
+    }
+    None
 }
 
 /// Waits for the calls to the peers in `pending`, and logs those that fail.
@@ -229,6 +260,31 @@ struct Question {
 }
 
 impl Question {
+    /// Asks for the present state of a peer, instead of this member's. `None` if it does not reply.
+    async fn of_peer(peers: &Peers, id: u64, pace: HashPace) -> Option<Question> {
+        // A negative revision hashes nothing, and the response still has the peer's revisions.
+        let Ok(HashReply::Hash(response)) = peers.ask_hash(id, -1, pace).await else {
+            return None;
+        };
+        // This comes second, so that it covers the entries behind those revisions.
+        let applied_index = peers.applied_index_if_reported(id).await.ok()?;
+        Some(Question {
+            applied_index: applied_index.unwrap_or_default(),
+            revision: response.header?.revision,
+            compacted_revision: response.compact_revision,
+            pace,
+        })
+    }
+
+    fn ask_all(self, peers: &Peers, ids: &BTreeSet<u64>) -> JoinSet<(u64, Result<Reply, String>)> {
+        let mut calls = JoinSet::new();
+        for &id in ids {
+            let peers = peers.clone();
+            calls.spawn(async move { (id, self.ask(&peers, id).await) });
+        }
+        calls
+    }
+
     async fn ask(self, peers: &Peers, id: u64) -> Result<Reply, String> {
         let mut has_entries = false;
         for _ in 0..ATTEMPTS {
@@ -274,67 +330,17 @@ impl Question {
 mod tests {
     use super::*;
 
-    /// `members` has one character for each member, whose ids begin at 1. Equal letters are equal
-    /// hashes, and upper case is a voter. `?` is a voter that was not compared, and `<` and `>` are
-    /// voters with a lower and a higher revision.
-    fn comparison(members: &str) -> HashComparison {
-        let mut comparison = HashComparison {
-            revision: 10,
-            own_id: 1,
-            contents: BTreeMap::new(),
-            voters: Vec::new(),
-            missing: BTreeSet::new(),
+    #[test]
+    fn learners_make_no_majority() {
+        let member = |id| Member {
+            id,
+            is_learner: id > 4,
+            ..Member::default()
         };
-        for (id, letter) in (1..).zip(members.chars()) {
-            if !letter.is_lowercase() {
-                comparison.voters.push(id);
-            }
-            let content = match letter {
-                '?' => continue,
-                '<' => Content::LowerRevision,
-                '>' => Content::HigherRevision,
-                _ => Content::Hash(letter.to_ascii_lowercase().into()),
-            };
-            comparison.contents.insert(id, content);
-        }
-        comparison
-    }
-
-    fn named(members: &str) -> Option<Vec<u64>> {
-        let differing = comparison(members).differing_from_majority();
-        differing.map(Vec::from_iter)
-    }
-
-    #[test]
-    fn the_members_outside_the_majority_are_named() {
-        assert_eq!(named("AAA"), Some(vec![]));
-        assert_eq!(named("AA?"), Some(vec![]));
-        assert_eq!(named("ABA"), Some(vec![2]));
-        assert_eq!(named("ABB"), Some(vec![1]));
-        assert_eq!(named("ABBCB"), Some(vec![1, 4]));
-    }
-
-    #[test]
-    fn a_wrong_revision_is_blamed_on_the_minority() {
-        assert_eq!(named("AA<"), Some(vec![3]));
-        assert_eq!(named("A>A"), Some(vec![2]));
-        assert_eq!(named("A<<"), Some(vec![1]));
-        assert_eq!(named("A>>"), Some(vec![1]));
-    }
-
-    #[test]
-    fn learners_are_compared_but_make_no_majority() {
-        assert_eq!(named("AAAb"), Some(vec![4]));
-        assert_eq!(named("ABBaa"), Some(vec![1, 4, 5]));
-    }
-
-    #[test]
-    fn without_a_majority_no_member_is_named() {
-        for members in ["AB", "AB?", "ABC", "AABB", "A??"] {
-            assert_eq!(named(members), None, "{members}");
-        }
-        let differing = comparison("ABBA").differing_from_own();
-        assert_eq!(Vec::from_iter(differing), [2, 3]);
+        let members = Vec::from_iter((1..=6).map(member));
+        assert!(is_majority(&[1, 2, 3].into(), &members));
+        assert!(!is_majority(&[1, 2, 5, 6].into(), &members));
+        assert!(is_majority(&[1, 2].into(), &members[..3]));
     }
 
     #[test]
@@ -344,13 +350,13 @@ mod tests {
             compact_revision,
             revision,
         };
-        let content = |peer| content_of(peer, answer(7, 5, 10), answer(7, 6, 12));
+        let agrees = |peer| agrees(peer, answer(7, 5, 10), answer(7, 6, 12));
 
-        assert_eq!(content(answer(7, 5, 12)), Some(Content::Hash(7)));
-        assert_eq!(content(answer(8, 5, 13)), Some(Content::Hash(8)));
-        assert_eq!(content(answer(8, 4, 10)), None);
-        assert_eq!(content(answer(8, 6, 10)), None);
-        assert_eq!(content(answer(7, 5, 13)), Some(Content::HigherRevision));
-        assert_eq!(content(answer(7, 7, 10)), Some(Content::HigherRevision));
+        assert_eq!(agrees(answer(7, 5, 12)), Some(true));
+        assert_eq!(agrees(answer(8, 5, 12)), Some(false));
+        assert_eq!(agrees(answer(8, 4, 10)), None);
+        assert_eq!(agrees(answer(8, 6, 10)), None);
+        assert_eq!(agrees(answer(7, 5, 13)), Some(false));
+        assert_eq!(agrees(answer(7, 7, 10)), Some(false));
     }
 }

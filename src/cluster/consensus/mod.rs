@@ -33,6 +33,7 @@
 //! and waits for the leader's snapshot or log.
 
 mod error;
+mod histories;
 mod log;
 mod outbox;
 mod proposer;

@@ -22,6 +22,7 @@ use tower::ServiceExt as _;
 use super::transport::{BodyReader, PeerInquiry, caller_urls};
 use crate::net::GrpcChannel;
 use crate::proto::etcdserverpb::Member;
+use crate::state::machine::HistoryId;
 
 const PATH: &str = "/stele/questions";
 
@@ -126,6 +127,8 @@ pub(crate) struct MemberReport {
     /// The member is about to move onto a late volume, so its peers must not count on it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_leaving: bool,
+    #[serde(default, skip_serializing_if = "HistoryId::is_unknown")]
+    pub(crate) history_id: HistoryId,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -135,6 +138,19 @@ pub(crate) struct SpaceReport {
     pub(crate) deletion_room_bytes: u64,
     /// The ids of the members that it is connected to.
     pub(crate) connected: Vec<u64>,
+}
+
+impl MemberReport {
+    /// Fails if the member at `url`, which has sent this report, has another history than `own`.
+    pub(crate) fn check_history(&self, url: &str, own: HistoryId) -> Result<(), String> {
+        if self.history_id.differs_from(own) {
+            return Err(format!(
+                "{url} has another history; see \"Members have different histories\" in \
+                 docs/operate/runbooks.md"
+            ));
+        }
+        Ok(())
+    }
 }
 
 /// The URL at which a server has replied, and its state. The error says why there is no reply.
@@ -342,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_report_has_only_gained_an_optional_field() {
+    fn a_member_report_has_only_gained_optional_fields() {
         let mut report = MemberReport {
             cluster_id: 1,
             member_id: 2,
@@ -353,6 +369,7 @@ mod tests {
             state_bytes: 5,
             space: None,
             is_leaving: false,
+            history_id: HistoryId::default(),
         };
         let mut expected = json!({"Member": {
             "cluster_id": 1,
@@ -377,6 +394,8 @@ mod tests {
         });
         expected["Member"]["space"] =
             json!({"is_full": true, "deletion_room_bytes": 6, "connected": [3]});
+        report.history_id = 7.into();
+        expected["Member"]["history_id"] = json!(7);
         assert_json(&PeerState::Member(report), expected);
     }
 }

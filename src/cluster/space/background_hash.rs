@@ -1,4 +1,4 @@
-//! Hashes the store for a comparison that no client waits for.
+//! Hashes the store for a comparison or a scrub, which no client waits for.
 //!
 //! A hash reads the whole store, and all members compute it at the same time. So it works for only a
 //! share of the time, and leaves the processor and the disk to the clients. Meanwhile, compactions
@@ -52,6 +52,28 @@ pub(crate) async fn hash_in_background(
     changes: Changes,
     revision: i64,
 ) -> Result<HashKv, BackgroundHashError> {
+    in_background(store, move |pacer| {
+        fail_point!("background_hash");
+        let changes = changes.without_bump_row();
+        changes.hash_kv_paced(revision, &|| pacer.pace())
+    })
+    .await
+}
+
+/// Whether the store's current keys are those which its history leads to. Dropping the future ends
+/// the work.
+pub(crate) async fn check_keys_in_background(store: &Store) -> Result<bool, BackgroundHashError> {
+    in_background(store, |pacer| {
+        let changes = pacer.store.changes()?;
+        changes.current_keys_match_history(&|| pacer.pace())
+    })
+    .await
+}
+
+async fn in_background<T: Send + 'static>(
+    store: &Store,
+    work: impl FnOnce(&Pacer) -> Result<T, BackgroundHashError> + Send + 'static,
+) -> Result<T, BackgroundHashError> {
     let cancelled = CancellationToken::new();
     let _cancel_on_drop = cancelled.clone().drop_guard();
     let pacer = Pacer {
@@ -61,13 +83,9 @@ pub(crate) async fn hash_in_background(
         measured_at: Cell::new(Instant::now()),
     };
 
-    let hashing = tasks::spawn_blocking(move || {
-        fail_point!("background_hash");
-        let changes = changes.without_bump_row();
-        changes.hash_kv_paced(revision, &|| pacer.pace())
-    });
+    let working = tasks::spawn_blocking(move || work(&pacer));
     // The task fails only if the store panics or the runtime stops.
-    hashing.await.unwrap_or(Err(BackgroundHashError::Cancelled))
+    working.await.unwrap_or(Err(BackgroundHashError::Cancelled))
 }
 
 struct Pacer {

@@ -31,7 +31,9 @@ mod pacing;
 mod released;
 mod rules;
 
-pub(crate) use background_hash::{BackgroundHashError, hash_in_background};
+pub(crate) use background_hash::{
+    BackgroundHashError, check_keys_in_background, hash_in_background,
+};
 pub use deletions::{Deleting, DeletionRefused};
 pub use disk::{DiskReserve, Disks};
 pub(crate) use garbage::collect_garbage;

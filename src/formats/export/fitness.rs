@@ -24,7 +24,7 @@ pub(crate) enum Unfit {
     )]
     Removed(u64),
     #[error(
-        "this member has stopped because its data differs from that of the etcd members; remove \
+        "this member's data was found wrong, or differs from that of the other members; remove \
          it from the cluster, delete its data and add etcd as a new member"
     )]
     Diverged,

@@ -132,6 +132,9 @@ fn build(
         &dir.state_dir(),
         &Settings::default(),
     )?);
+    if engine.wrong_data().is_some() {
+        return Err(Unfit::Diverged.into());
+    }
     let identity = Identity::load(&engine)?.ok_or(Unfit::Joining)?;
     let is_installed = is_just_installed(&engine)?;
     let store = Store::open_read_only(engine)?;

@@ -25,8 +25,8 @@ use crate::state::auth::table::Accounts;
 use crate::state::lease::table::{Checkpoint, LeaseTable};
 use crate::state::machine::members::{Identity, Start};
 use crate::state::machine::version::Version;
-use crate::state::machine::{ImportedCluster, forget_cluster, put_alarm};
-use crate::state::mvcc::{Earlier, FoundChange, Loader, bump_revision, put_quota};
+use crate::state::machine::{HistoryId, ImportedCluster, forget_cluster, put_alarm};
+use crate::state::mvcc::{Earlier, FoundChange, Loader, Store, bump_revision, put_quota};
 use crate::state::storage::{Batch, Engine, NewDataDir, OpenError, Settings, StorageError};
 
 /// Why a restore failed.
@@ -76,13 +76,14 @@ pub fn restore(
     report: impl FnMut(f64),
 ) -> Result<Restored, RestoreError> {
     let new = NewDataDir::begin(dir)?;
-    let engine = Engine::open(&new.state_dir(), &Settings::default())?;
+    let engine = Arc::new(Engine::open(&new.state_dir(), &Settings::default())?);
     let restored = load(file, &engine, dir, founding.raise_revision_by, report)?;
     // Quotas are restored here and not in `load`, because an import also calls `load`. During an
     // import, a quota could reject replayed writes that etcd has already accepted.
     engine.write(quota_rows(file)?)?;
-    bootstrap(&engine, cluster_version(file)?, founding)?;
-    drop(engine);
+    let store = Store::open_read_only(engine)?;
+    bootstrap(&store, cluster_version(file)?, founding)?;
+    drop(store);
     new.finish().map_err(RestoreError::Finish)?;
     Ok(restored)
 }
@@ -95,7 +96,7 @@ pub(crate) fn restore_in_place(
 ) -> Result<Restored, StorageError> {
     let version = forget_cluster(engine)?;
     let store = bump_revision(engine, founding.raise_revision_by)?;
-    bootstrap(engine, version, founding)?;
+    bootstrap(&store, version, founding)?;
     Ok(Restored {
         revision: store.revision(),
         keys: store.keys_total() as usize,
@@ -104,10 +105,13 @@ pub(crate) fn restore_in_place(
 
 /// Writes the new cluster, and makes the store durable. `version` is the old cluster's.
 fn bootstrap(
-    engine: &Engine,
+    store: &Store,
     version: Option<Version>,
     founding: &Founding,
 ) -> Result<(), StorageError> {
+    let engine = store.engine();
+    let history_id = HistoryId::of_restored(&store.changes()?)?;
+
     // As in a converted cluster, the etcd that the data came from can still take it back.
     if let Some(version) = version.filter(Version::is_of_older_etcd) {
         let cluster = ImportedCluster {
@@ -118,7 +122,7 @@ fn bootstrap(
     }
     founding
         .identity
-        .bootstrap(engine, &founding.members, Start::NewCluster)
+        .bootstrap(engine, &founding.members, Start::Restored(history_id))
 }
 
 /// Loads everything except the members into an empty engine. `dir` must be on the engine's disk.

@@ -11,8 +11,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use super::discovery::initial_cluster;
+use super::divergence::DivergenceStop;
 use super::repair::running::{FetchedSender, Repairer};
-use super::repair::{comparing, containing, late_volume, records, scrub};
+use super::repair::{comparing, containing, histories, late_volume, records, scrub};
 use super::running_member::RunningMember;
 use super::{divergence, live_copy, settings};
 use crate::api::rpc::LocalPeerCalls;
@@ -34,8 +35,8 @@ pub(super) struct Chores {
 }
 
 impl Chores {
-    /// Starts the chores that the options enable. One of them cancels `unfit` if this member's data
-    /// differs from etcd's. `is_ready` becomes true when clients are served.
+    /// Starts the chores that the options enable. They cancel `unfit` if this member's data differs, and
+    /// may not be replaced. `is_ready` becomes true when clients are served.
     pub(super) fn start(
         config: &Config,
         member: &RunningMember,
@@ -78,7 +79,8 @@ impl Chores {
         running.spawn(once_ready(is_ready.clone(), checking).boxed());
 
         let file = member.data_dir.diverged_file();
-        running.spawn(divergence::watch(consensus(), member.subject(), file, unfit).boxed());
+        let stop = DivergenceStop { file, unfit };
+        running.spawn(divergence::watch(consensus(), member.subject(), stop.clone()).boxed());
 
         if config.cluster.promotes_learners {
             let promote = move |id| {
@@ -93,7 +95,7 @@ impl Chores {
         for file in settings::certificate_files(config) {
             running.spawn(file.watch_expiry().boxed());
         }
-        let volume_mounted = spawn_repair_chores(&mut running, config, member, fetched);
+        let volume_mounted = spawn_repair_chores(&mut running, config, member, stop, fetched);
         Chores {
             volume_mounted,
             ..Chores::supervise(running)
@@ -156,16 +158,19 @@ fn spawn_repair_chores(
     running: &mut JoinSet<()>,
     config: &Config,
     member: &RunningMember,
+    stop: DivergenceStop,
     fetched: Option<FetchedSender>,
 ) -> CancellationToken {
     let data = member.data(config);
     let scrub_period = config.private().scrub_period;
     if !scrub_period.is_zero() {
-        running.spawn(scrub::run(data.clone(), scrub_period).boxed());
-        running.spawn(comparing::run(data.clone(), member.subject(), scrub_period).boxed());
+        running.spawn(scrub::run(data.clone(), member.store.clone(), scrub_period).boxed());
+        running.spawn(comparing::run(data.clone(), member.subject(), stop, scrub_period).boxed());
     }
     running.spawn(records::record_peers(data.clone()).boxed());
+    containing::update_quarantine(&data);
     running.spawn(containing::run(data.clone()).boxed());
+    running.spawn(histories::run(data.clone()).boxed());
 
     let volume_mounted = CancellationToken::new();
     let restart = fetched.as_ref().map(|_| volume_mounted.clone());

@@ -190,7 +190,7 @@ impl Startup {
         let location = &pass.inspection.location;
         let fetcher = Fetcher::new(&self.config, &data.dir, location, identity);
         let retries = &mut self.fetch_retries;
-        match fetcher.find_source(&peers, retries).await {
+        match fetcher.find_source(&peers, data.history_id, retries).await {
             Some(source) => {
                 let fetching = fetcher.fetch(&source, retries);
                 // The next pass sees on the disk whether the fetch has succeeded.

@@ -12,7 +12,7 @@ use super::survey::{ClusterView, PeerSurvey};
 use crate::api::rpc::{SERVER_VERSION, STORAGE_VERSION};
 use crate::api::web;
 use crate::cluster::peers::PeerInquiry;
-use crate::cluster::peers::requests::{self, MemberInfo, PeerState};
+use crate::cluster::peers::requests::{self, MemberInfo, PeerReply, PeerState};
 use crate::config::{Config, Discovery, FirstStart};
 use crate::net::listener::PortServices;
 use crate::node::discovery::first_start;
@@ -118,6 +118,15 @@ impl PeerContact {
             self.survey.lock().add_peer(urls);
         }
         let replies = self.inquiry.peer_states(&self.peers()).await;
+        // A member of another history must not cause this one to set its data aside.
+        let of_same_history = |reply: PeerReply| {
+            let (url, state) = reply?;
+            if let PeerState::Member(report) = &state {
+                report.check_history(&url, data.history_id)?;
+            }
+            Ok((url, state))
+        };
+        let replies = Vec::from_iter(replies.into_iter().map(of_same_history));
         self.survey.lock().evaluate(data.identity, &replies)
     }
 }

@@ -10,6 +10,7 @@ use crate::config::Config;
 use crate::formats::wal;
 use crate::node::repair::records::{self, KnownPeers};
 use crate::node::{StartError, StartMode};
+use crate::state::machine::HistoryId;
 use crate::state::machine::members::Identity;
 use crate::state::storage::data_dir::{DataDir, DirContent, DirLocation, LockedDir};
 
@@ -33,6 +34,7 @@ pub(super) struct UnusableData {
     pub(super) state: DiskState,
     pub(super) problem: String,
     pub(super) identity: Option<Identity>,
+    pub(super) history_id: HistoryId,
     /// The URLs of each peer that may help, if the member has recorded its peers.
     pub(super) peers: Option<Vec<Vec<String>>>,
     /// Why this member may not repair itself.
@@ -123,6 +125,7 @@ fn describe_unusable(
     let known = KnownPeers::read(&dir.markers());
     let log_owner = owner_of_log(config, &dir);
     let recorded = known.as_ref().map(KnownPeers::identity);
+    let history_id = known.as_ref().map(|it| it.history_id).unwrap_or_default();
     let identity = match state {
         // A fetched store must fit the log.
         DiskState::BadStore(_) => log_owner,
@@ -147,6 +150,7 @@ fn describe_unusable(
         state,
         problem,
         identity,
+        history_id,
         peers: peers.map(|peers| peers.into_iter().map(|peer| peer.urls).collect()),
         // Replacing a removed id does not count as a repair, so the limit does not apply.
         repair_refusal: limit.err().filter(|_| state != DiskState::Removed),

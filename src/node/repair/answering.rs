@@ -115,5 +115,6 @@ fn report(member: &MemberData, space: SpaceReport) -> MemberReport {
         state_bytes: member.engine.last_total_bytes(),
         space: Some(space),
         is_leaving: member.is_leaving.load(SeqCst),
+        history_id: member.published.history_id(),
     }
 }

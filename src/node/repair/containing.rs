@@ -1,19 +1,39 @@
 //! Reports that this member is damaged, and leaves its work to a sound voter if there is one.
 //!
 //! The member keeps voting, because it has lost no vote or entry. Without a sound voter it also keeps
-//! leading and serving, so nothing changes if all members are damaged.
+//! leading. A read of a damaged file fails, so such a member can go on serving the rest. A read of
+//! wrong data would succeed, so a member with wrong data is put in *quarantine*, and serves nothing.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use super::{MemberData, POLL_INTERVAL};
 use crate::metrics;
+use crate::state::storage::WrongData;
 
 /// A handover that fails holds up writes for an election timeout, so it is not repeated at once.
 const POLLS_AFTER_FAILURE: u32 = 120;
 
 pub(in crate::node) async fn run(member: MemberData) {
     tokio::join!(report(&member), defer_to_sound_voter(&member));
+}
+
+/// Ends the use of this member's store at once. The repair then replaces it.
+pub(super) async fn mark_wrong(member: &MemberData, wrong: WrongData) {
+    let marking = member.blocking(|member| member.engine.mark_wrong(wrong));
+    if let Err(error) = marking.await {
+        error!(%error, "cannot record that the store is wrong; a restart forgets it");
+    }
+    update_quarantine(member);
+}
+
+/// Call this before clients are served, and after each new finding.
+pub(in crate::node) fn update_quarantine(member: &MemberData) {
+    let is_wrong = member.engine.wrong_data().is_some();
+    let is_outnumbered = member.is_outnumbered.load(Relaxed);
+    member.consensus.set_quarantined(is_wrong || is_outnumbered);
 }
 
 async fn report(member: &MemberData) {
@@ -26,6 +46,8 @@ async fn report(member: &MemberData) {
             _ => {}
         }
         member.consensus.set_damage(damage);
+        // A raft snapshot may have replaced a wrong store.
+        update_quarantine(member);
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -42,7 +64,7 @@ async fn defer_to_sound_voter(member: &MemberData) {
             Some(_) => sound_voter(member, applied).await,
             None => None,
         };
-        consensus.prefer_others(sound.is_some());
+        consensus.prefer_others(sound.is_some() || consensus.is_quarantined());
 
         polls_to_wait = polls_to_wait.saturating_sub(1);
         if let Some(to) = sound

@@ -18,8 +18,8 @@ use crate::cluster::peers::transfer::lending;
 use crate::config::Config;
 use crate::formats::wal;
 use crate::node::settings;
-use crate::state::machine::adopt;
 use crate::state::machine::members::Identity;
+use crate::state::machine::{HistoryId, adopt};
 use crate::state::storage::data_dir::{DataDir, DirLocation, rename_durably};
 use crate::state::storage::{
     self, DiskBudget, DiskReservation, DiskUse, Engine, MIN_FREE_BYTES, SpaceReserve,
@@ -79,10 +79,11 @@ impl Fetcher {
         }
     }
 
-    /// Chooses a peer. If there is none, the log says why.
+    /// Chooses a peer that has no other history than `history_id`. If there is none, the log says why.
     pub(in crate::node) async fn find_source(
         &self,
         peers: &[Vec<String>],
+        history_id: HistoryId,
         retries: &mut FetchRetries,
     ) -> Option<StoreSource> {
         if retries
@@ -96,7 +97,7 @@ impl Fetcher {
         let mut reasons = Vec::new();
         for reply in self.inquiry.peer_states(peers).await {
             let fetcher = self.clone();
-            match blocking(move || fetcher.check_source(reply)).await {
+            match blocking(move || fetcher.check_source(reply, history_id)).await {
                 Ok(source) => sources.push(source),
                 Err(reason) => reasons.push(reason),
             }
@@ -150,7 +151,7 @@ impl Fetcher {
     }
 
     /// Returns the peer as a source, or the reason why its store cannot be used.
-    fn check_source(&self, reply: PeerReply) -> Result<StoreSource, String> {
+    fn check_source(&self, reply: PeerReply, history_id: HistoryId) -> Result<StoreSource, String> {
         let (url, peer_state) = reply?;
         let PeerState::Member(report) = peer_state else {
             return Err(format!("{url} has no usable data"));
@@ -167,6 +168,7 @@ impl Fetcher {
                 report.cluster_id
             ));
         }
+        report.check_history(&url, history_id)?;
         if !report.members.iter().any(|member| member.id == member_id) {
             return Err(format!(
                 "{url} does not list member {member_id:x}; if it was removed, empty any --wal-dir too"
@@ -266,16 +268,18 @@ mod tests {
                 state_bytes: 0,
                 space: None,
                 is_leaving: false,
+                history_id: 7.into(),
             };
             change(&mut report);
             let reply = Ok((String::new(), PeerState::Member(report)));
-            fetcher.check_source(reply).is_ok()
+            fetcher.check_source(reply, 7.into()).is_ok()
         };
 
         assert!(is_source(|_| {}));
         assert!(!is_source(|report| report.cluster_id += 1));
         assert!(!is_source(|report| report.members[0].id += 1));
         assert!(!is_source(|report| report.is_damaged = true));
+        assert!(!is_source(|report| report.history_id = 8.into()));
         assert!(!is_source(|report| report.applied_index -= 1));
 
         // The copy would fill the disk.

@@ -11,8 +11,9 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `scrub` | reads all files, slowly |
-//! | `comparing` | compares the members' hashes, and only reports a difference |
+//! | `scrub` | reads all files, and compares the keys with their history, slowly |
+//! | `comparing` | compares the members' hashes, and marks a store that differs from the majority's |
+//! | `histories` | reports the peers that have another history |
 //! | `containing` | reports damage, and moves the leadership and the clients away |
 //! | `running` | the first column above; the second is in `opening` |
 //! | `late_volume` | notices a volume that is mounted over the directory |
@@ -25,6 +26,7 @@ pub(super) mod answering;
 pub(super) mod comparing;
 pub(super) mod containing;
 pub(super) mod fetching;
+pub(super) mod histories;
 pub(super) mod late_volume;
 pub(super) mod planted;
 pub(super) mod records;
@@ -34,6 +36,7 @@ pub(super) mod scrub;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -97,6 +100,8 @@ pub(super) struct MemberData {
     pub(super) incoming: Arc<IncomingSnapshots>,
     /// See [`MemberReport::is_leaving`].
     pub(super) is_leaving: Arc<AtomicBool>,
+    /// Whether so many voters have another history that the rest is no quorum.
+    pub(super) is_outnumbered: Arc<AtomicBool>,
 }
 
 impl MemberData {
@@ -151,6 +156,11 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
         // The runtime is shutting down, and will drop the caller.
         Err(Err(_)) => std::future::pending().await,
     }
+}
+
+fn in_hex(ids: &BTreeSet<u64>) -> String {
+    let ids: Vec<String> = ids.iter().map(|id| format!("{id:x}")).collect();
+    ids.join(",")
 }
 
 /// Limits the log lines of a member that waits.

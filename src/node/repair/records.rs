@@ -8,18 +8,21 @@ use tracing::warn;
 use super::{MemberData, POLL_INTERVAL, WaitLogLimit};
 use crate::cluster::peers::requests::MemberInfo;
 use crate::metrics;
+use crate::state::machine::HistoryId;
 use crate::state::machine::members::Identity;
 use crate::state::storage::data_dir::{MarkerFile, MarkerFiles};
 
 /// The period for which `--stele-max-repairs` counts.
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
-/// The member list, for a start at which the store does not open.
+/// The member list and the history, for a start at which the store does not open.
 #[derive(PartialEq, Serialize, Deserialize)]
 pub(in crate::node) struct KnownPeers {
     pub(in crate::node) cluster_id: u64,
     pub(in crate::node) member_id: u64,
     pub(in crate::node) peers: Vec<MemberInfo>,
+    #[serde(default)]
+    pub(in crate::node) history_id: HistoryId,
 }
 
 impl KnownPeers {
@@ -46,6 +49,7 @@ pub(in crate::node) async fn record_peers(member: MemberData) {
             cluster_id: member.identity.cluster_id,
             member_id: member.identity.member_id,
             peers: member.peers(),
+            history_id: member.published.history_id(),
         };
         if recorded.as_ref() != Some(&known) {
             let text = serde_json::to_string(&known).expect("members are plain data");

@@ -1,19 +1,21 @@
 //! Reads every file once per `--stele-scrub-period`, so that damage is found while peers are sound.
 //!
-//! A pass goes from the newest file of the store to the oldest, and ends with the log. Each file is
-//! followed by a pause for its share of the period. The position and the end of the pause are on
-//! disk, so restarts neither repeat nor delay anything.
+//! A pass goes from the newest file of the store to the oldest, reads the log, and then compares the
+//! current keys with their history. Each file is followed by a pause for its share of the period. The
+//! position and the end of the pause are on disk, so restarts neither repeat nor delay anything.
 
 use std::time::Duration;
 
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::MemberData;
 use super::records::unix_time;
+use super::{MemberData, containing};
+use crate::cluster::space::{BackgroundHashError, check_keys_in_background};
 use crate::metrics;
-use crate::state::storage::StorageError;
+use crate::state::mvcc::{ReadError, Store};
 use crate::state::storage::data_dir::MarkerFile;
+use crate::state::storage::{StorageError, WrongData};
 
 /// The pause between two passes is about this share of the period.
 const IDLE_SHARE: f64 = 0.05;
@@ -21,7 +23,7 @@ const IDLE_SHARE: f64 = 0.05;
 /// Shorter pauses are added up, because each costs a durable write.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 
-pub(in crate::node) async fn run(member: MemberData, period: Duration) {
+pub(in crate::node) async fn run(member: MemberData, store: Store, period: Duration) {
     let saved = member
         .blocking(|member| member.markers.read(MarkerFile::Scrub))
         .await;
@@ -42,6 +44,8 @@ pub(in crate::node) async fn run(member: MemberData, period: Duration) {
 
     loop {
         let rest = pass(&member, period.mul_f64(1.0 - IDLE_SHARE), below_number).await;
+        check_keys(&member, &store).await;
+        metrics::STELE_SCRUB_PASSES_TOTAL.inc();
         below_number = u64::MAX;
         let length = (rest + period.mul_f64(IDLE_SHARE)).max(MIN_PAUSE);
         save_and_pause(&member, below_number, length).await;
@@ -77,8 +81,31 @@ async fn pass(member: &MemberData, period: Duration, below_number: u64) -> Durat
     if let Err(error) = member.blocking(|member| member.log.verify()).await {
         warn!(%error, "the scrub cannot read the raft log");
     }
-    metrics::STELE_SCRUB_PASSES_TOTAL.inc();
     due
+}
+
+/// Marks the store as wrong if two readings show that its keys do not follow from its history.
+async fn check_keys(member: &MemberData, store: &Store) {
+    const READINGS: u32 = 2;
+    if member.engine.damage().is_some() {
+        return;
+    }
+    for _ in 0..READINGS {
+        match check_keys_in_background(store).await {
+            Ok(false) => {}
+            Ok(true) => return,
+            Err(BackgroundHashError::Read(ReadError::Storage(error))) => {
+                return log_or_default(Err(error));
+            }
+            Err(error) => return warn!(%error, "the scrub cannot check the keys"),
+        }
+    }
+
+    let wrong = WrongData {
+        finding: "its current keys differ from their history".to_owned(),
+        majority: Vec::new(),
+    };
+    containing::mark_wrong(member, wrong).await;
 }
 
 /// Returns the default value after an error. It logs all errors but damage, which the engine has

@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use super::alarms::Alarms;
+use super::members::history_id::Beginning;
 use super::members::{Conf, Identity, Members};
 use super::version::Versions;
 use super::{AuthTable, LeaseTable, Machine, Reloaded};
@@ -103,6 +104,7 @@ impl Machine {
         let auth = AuthTable::open(state)?;
         let alarms = Alarms::open(state)?;
         let members = Members::open(state)?;
+        let beginning = Beginning::open(state)?;
         engine.write_next(&next, own_rows(Identity::load(&engine)?, applied))?;
         self.writer.switch(next)?;
 
@@ -110,6 +112,8 @@ impl Machine {
         self.replace_auth(auth);
         self.alarms = alarms;
         self.members = members;
+        self.published.set_history_id(beginning.id);
+        self.beginning = beginning;
         let before = std::mem::replace(&mut self.versions, versions);
         self.versions.show(before.cluster);
         self.published.set_alarms(self.alarms.list());

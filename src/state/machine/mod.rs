@@ -43,6 +43,7 @@ pub(crate) use imported::forget_cluster;
 pub use install::{Description, describe};
 pub(crate) use install::{adopt, is_just_installed};
 pub use members::Conf;
+pub use members::history_id::HistoryId;
 pub use published::{EtcdAuth, Published};
 
 use crate::proto::etcdserverpb::{
@@ -58,6 +59,7 @@ use crate::state::mvcc::{self, Reads as _, RevisionEvents};
 use crate::state::storage::{Engine, StorageError};
 use alarms::Alarms;
 use members::Members;
+use members::history_id::Beginning;
 use reply::{Audience, CommandReport, CommittedView};
 use version::{UnknownCommand, Versions};
 
@@ -131,6 +133,7 @@ pub struct Machine {
     alarms: Alarms,
     members: Members,
     versions: Versions,
+    beginning: Beginning,
     published: Arc<Published>,
     /// The effects accumulated since [`Machine::commit`] last returned.
     effects: Effects,
@@ -150,6 +153,7 @@ impl Machine {
             alarms: Alarms::open(&*engine)?,
             members: Members::open(&*engine)?,
             versions: Versions::open(&*engine)?,
+            beginning: Beginning::open(&*engine)?,
             auth: AuthTable::open(&*engine)?,
             leases: LeaseTable::open(&*engine)?,
             applied: writer.last_applied(),
@@ -162,6 +166,7 @@ impl Machine {
             writer,
         };
         machine.versions.show(None);
+        machine.published.set_history_id(machine.beginning.id);
         machine.published.set_alarms(machine.alarms.list());
         let permissions = machine.auth.permissions().clone();
         machine.published.set_permissions(permissions);

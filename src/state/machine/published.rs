@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use arc_swap::{ArcSwap, Guard};
 
 use super::command::Body;
+use super::members::history_id::HistoryId;
 use super::version::{Version, Versions, is_known_to_etcd, known_since};
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use crate::state::auth::Permissions;
@@ -25,6 +26,7 @@ pub struct Published {
     versions: ArcSwap<Versions>,
     is_stele_only: AtomicBool,
     etcd_auths: ArcSwap<EtcdAuths>,
+    history_id: AtomicU64,
     leased_keys: AtomicU64,
     lease_sizes: ArcSwap<LeaseSizes>,
 }
@@ -74,6 +76,14 @@ impl Published {
         if !Arc::ptr_eq(&self.lease_sizes.load(), leases.sizes()) {
             self.lease_sizes.store(Arc::clone(leases.sizes()));
         }
+    }
+
+    pub fn history_id(&self) -> HistoryId {
+        self.history_id.load(Ordering::Relaxed).into()
+    }
+
+    pub(super) fn set_history_id(&self, id: HistoryId) {
+        self.history_id.store(id.into(), Ordering::Relaxed);
     }
 
     /// The members, ordered by id (CLU-2).

@@ -48,6 +48,7 @@ pub use error::{OpenError, StorageError};
 pub(crate) use garbage::Collection;
 pub(crate) use generation::Generation;
 pub(crate) use generation::flush_gate::FlushGate;
+pub use generation::wrong_data::WrongData;
 pub(crate) use loading::bulk::Bulk;
 pub(crate) use loading::sorter::{RowHead, Sorted, Sorter};
 pub(crate) use loading::write_behind::WriteBehind;

@@ -27,7 +27,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: m1}
             exp_annotations:
-              summary: "m1 has a damaged file and is not repaired yet: see its log"
+              summary: "m1 has a damaged file or wrong data, and is not repaired yet: see its log"
       - {alertname: SteleMemberDamaged, eval_time: 21m, exp_alerts: []}
       - {alertname: SteleMemberRepaired, eval_time: 2m, exp_alerts: []}
       - alertname: SteleMemberRepaired

@@ -143,7 +143,7 @@ equals 'the restored keys' $'kept\nsaved' "$(stele get '' --prefix)"
 pass "$runbook"
 equals 'findings in healthy clusters' '' "$(grep 'data inconsistency' m?/log || true)"
 
-# Gives m3 another value than its peers, at the same revision.
+# Saves two files that have another value at the same revision.
 for value in right wrong; do
     step 2 1 2 3
     step 3 1 2 3
@@ -152,13 +152,16 @@ for value in right wrong; do
     stele put kept $value
     stele snapshot save $value.db
 done
-step 2 1 2 3
-cp right.db backup.db
-step 3 1 2
-cp wrong.db backup.db
-step 3 3
-step 4 1 2 3
-await all_serve
+# restore_differently: restores m3 from another file than its peers, and starts all three.
+restore_differently() {
+    local runbook='Restore a cluster'
+    step 2 1 2 3
+    cp right.db backup.db
+    step 3 1 2
+    cp wrong.db backup.db
+    step 3 3
+    step 4 1 2 3
+}
 
 monitor=127.0.0.1:$((first + 6))
 cat >prometheus.json <<END
@@ -168,25 +171,43 @@ cat >prometheus.json <<END
       ["127.0.0.1:$first", "127.0.0.1:$((first + 1))", "127.0.0.1:$((first + 2))"] }] }] }
 END
 "$tools/prometheus" --config.file prometheus.json --storage.tsdb.path series --web.listen-address "$monitor" &>prometheus.log &
-# alert_names [ID]: whether the alert fires for exactly this member, or for none.
-alert_names() {
+# firing ALERT [TEXT]: whether the alert fires with this text in its labels. Without a text, whether it is silent.
+firing() {
     local alerts
-    alerts=$("$tools/promtool" query instant "http://$monitor" 'ALERTS{alertname="SteleMemberDataDiffers", alertstate="firing"}') || return
+    alerts=$("$tools/promtool" query instant "http://$monitor" "ALERTS{alertname=\"$1\", alertstate=\"firing\"}") || return
     echo "$alerts"
-    [[ $(sed -nE 's/.*member="([^"]*)".*/\1/p' <<<"$alerts") == "${1:-}" ]]
+    if (($# == 1)); then [[ -z $alerts ]]; else [[ $alerts == *"$2"* && $alerts != *$'\n'* ]]; fi
 }
+value_of_m3() { ETCDCTL_ENDPOINTS=$(client_url 3) stele get kept; }
 
-runbook="A member's data differs"
-await alert_names "$(etcdctl member list | grep ', m3,' | cut -d , -f 1)"
+restore_differently
+await firing SteleTwoHistories 'job="etcd"'
 stele put written meanwhile
-fails_with 'the comparison' "the members' data differ" step 1 1
-fails_with 'the differing key' $' kept\n-right\n+wrong' step 2 1
 runbook='Replace a member'
 step 1 3
 step 2 1
 step 3 3
 await all_serve
 step 4 1
-await alert_names
-equals 'the value of m3' $'kept\nright' "$(ETCDCTL_ENDPOINTS=$(client_url 3) stele get kept)"
-pass "A member's data differs"
+await firing SteleTwoHistories
+equals 'the value of m3' $'kept\nright' "$(value_of_m3)"
+pass 'Members have different histories'
+
+# etcdutl records no history id, so these members form one cluster. m3 may not repair itself yet.
+echo ETCD_STELE_MAX_REPAIRS=0 >>m3/options
+stele() {
+    if [[ $1 == snapshot ]]; then etcdutl "$@"; else command stele "$@"; fi
+}
+restore_differently
+runbook="A member's data differs"
+await firing SteleMemberDataDiffers "member=\"$(etcdctl member list | grep ', m3,' | cut -d , -f 1)\""
+await grep 'this member is damaged' m3/log
+fails_with 'a read of the wrong value' 'serves nothing' value_of_m3
+
+sed -i /ETCD_STELE_MAX_REPAIRS/d m3/options
+machine=3 systemctl restart
+await all_serve
+await step 1 1
+await firing SteleMemberDataDiffers
+equals 'the value of m3' $'kept\nright' "$(value_of_m3)"
+pass "$runbook"

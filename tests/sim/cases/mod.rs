@@ -2,6 +2,7 @@
 //!
 //! The seed still decides which member leads, and how long each message and sync takes.
 
+mod differing;
 mod leases;
 mod planted;
 mod shortcuts;

@@ -20,7 +20,7 @@ use crate::{Fault, idle_runtime};
 /// Each seed plays a case twice.
 const SEEDS: u64 = 2;
 
-const KEY: Bytes = Bytes::from_static(b"key");
+pub(super) const KEY: Bytes = Bytes::from_static(b"key");
 const LEASE: i64 = 7;
 
 #[test]
@@ -243,7 +243,7 @@ fn check(fault: Fault, expected: &str, members: u64, case: impl Fn(&mut World, u
     }
 }
 
-fn put(value: &'static str) -> Op {
+pub(super) fn put(value: &'static str) -> Op {
     Op::Put {
         key: KEY,
         value: value.into(),
@@ -260,7 +260,7 @@ fn send(world: &mut World, at: usize, op: Op) -> usize {
 }
 
 /// Like [`send`], and waits until the client has its answer or has given up.
-fn ask(world: &mut World, at: usize, op: Op) {
+pub(super) fn ask(world: &mut World, at: usize, op: Op) {
     let number = send(world, at, op);
     assert!(world.run_until(PATIENCE, |world| world.clients[number].in_flight.is_none()));
 }

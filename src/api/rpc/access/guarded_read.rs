@@ -38,6 +38,10 @@ pub async fn guarded_read<R: ReadRequest, Reading: Future>(
     CallStep::Read.done();
     // The read may have seen a value that was written after the permission was revoked.
     principal.confirm().map_err(ReadRefusal::Denied)?;
+    // The store may have been found wrong since the call was admitted.
+    if consensus.is_quarantined() {
+        return Err(ReadRefusal::Quarantined);
+    }
     Ok((outcome, principal))
 }
 
@@ -75,6 +79,7 @@ pub enum ReadRefusal {
     Barrier(ProposeError),
     Token(Refusal),
     Denied(Denied),
+    Quarantined,
 }
 
 impl From<ReadRefusal> for Status {
@@ -83,6 +88,7 @@ impl From<ReadRefusal> for Status {
             ReadRefusal::Barrier(error) => status::of_request(error),
             ReadRefusal::Token(refusal) => refusal.into(),
             ReadRefusal::Denied(denied) => denied.into(),
+            ReadRefusal::Quarantined => status::QUARANTINED.into(),
         }
     }
 }

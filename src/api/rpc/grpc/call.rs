@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use tokio::time::Instant;
 use tonic::{Code, Result, Status};
 
@@ -15,6 +16,7 @@ use super::decoding::DecodingBudget;
 use super::io::CallIo;
 use super::message::{self, MessageReader};
 use super::metadata::CallMetadata;
+use super::method::Method;
 use super::record::{CallRecord, Tally};
 use super::streaming::ResponseHead;
 use super::{BoxFuture, CallReply, Cardinality, RawMessage, Streaming, trailers};
@@ -32,8 +34,8 @@ pub struct ActiveCall {
     content_type: Cow<'static, [u8]>,
     deadline: Option<Instant>,
     shares_frames: bool,
-    /// Resolves when the stream must end. Set only for streams that require a leader (GEN-19).
-    leader_lost: Option<BoxFuture<Refusal>>,
+    /// Resolves when the call must end. Set only for calls that can last.
+    interrupted: Option<BoxFuture<Refusal>>,
     /// The request, for as long as the call may be sent to another member.
     pub(super) detour: Option<Bytes>,
 }
@@ -77,7 +79,6 @@ impl ActiveCall {
             return None;
         }
         record.begin_span(api.tracer.as_ref(), metadata.traceparent);
-        let follows_leader = metadata.requires_leader && !method.is_unary();
         Some(ActiveCall {
             record,
             stage: CallStage::Receiving(*run, caller),
@@ -92,8 +93,7 @@ impl ActiveCall {
                 .timeout
                 .and_then(|timeout| now.checked_add(timeout)),
             shares_frames: !method.is_unary() && metadata.is_of_tonic(),
-            leader_lost: follows_leader
-                .then(|| api.faults.or_outage(leader_lost(api.consensus.clone()))),
+            interrupted: interrupted(api, metadata, method),
             detour: (method.may_detour && metadata.is_of_go_client()).then(Bytes::new),
         })
     }
@@ -228,10 +228,10 @@ impl ActiveCall {
     }
 
     fn interruption(&mut self, cx: &mut Context<'_>) -> Option<Refusal> {
-        let Poll::Ready(refusal) = self.leader_lost.as_mut()?.as_mut().poll(cx) else {
+        let Poll::Ready(refusal) = self.interrupted.as_mut()?.as_mut().poll(cx) else {
             return None;
         };
-        self.leader_lost = None;
+        self.interrupted = None;
         let Some(streaming) = self.unfinished_message() else {
             return Some(refusal);
         };
@@ -248,7 +248,8 @@ impl ActiveCall {
 }
 
 /// Checks, in etcd's order, whether a learner may serve the method (CLU-11), whether the client's
-/// version is valid (GEN-20), and whether a required leader exists (GEN-18).
+/// version is valid (GEN-20), and whether a required leader exists (GEN-18). A member in
+/// quarantine refuses the call before it looks for the leader.
 fn admit(
     api: &Api,
     metadata: &CallMetadata<'_>,
@@ -263,6 +264,10 @@ fn admit(
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
     tally.client_version(record.method, metadata.client_api_version)?;
+    if api.consensus.is_quarantined() && !record.method.is_served_in_quarantine {
+        let is_detour = record.method.may_detour && metadata.is_of_go_client();
+        return Err(status::of_quarantine(is_detour));
+    }
     if !metadata.requires_leader {
         return Ok(());
     }
@@ -276,6 +281,31 @@ fn admit(
         state.refuses_streams || state.ends_streams,
         status::NO_LEADER,
     )
+}
+
+/// Resolves when a call that has already been admitted must end. `None` for a short call.
+fn interrupted(
+    api: &Api,
+    metadata: &CallMetadata<'_>,
+    method: &Method,
+) -> Option<BoxFuture<Refusal>> {
+    let follows_leader = metadata.requires_leader && !method.is_unary();
+    let leader_lost =
+        follows_leader.then(|| api.faults.or_outage(leader_lost(api.consensus.clone())));
+    let can_last = !method.is_unary() || method.waits_for_other_calls;
+    if !can_last || method.is_served_in_quarantine {
+        return leader_lost;
+    }
+
+    let consensus = api.consensus.clone();
+    let leader_lost = OptionFuture::from(leader_lost);
+    Some(Box::pin(async move {
+        tokio::select! {
+            biased;
+            () = consensus.quarantined() => status::QUARANTINED,
+            Some(refusal) = leader_lost => refusal,
+        }
+    }))
 }
 
 /// Resolves when a stream that requires a leader must end (GEN-19). etcd's Go client takes that

@@ -24,6 +24,29 @@ const ONE_STEP_METHODS: [&str; 7] = [
     "Authenticate",
 ];
 
+/// A member in quarantine serves these services and methods, and no others. They return nothing of
+/// its keys. Operators need them to see and replace the member, and leases must not end with it.
+const SERVED_IN_QUARANTINE: [&str; 18] = [
+    "etcdserverpb.Cluster",
+    "grpc.health.v1.Health",
+    "ServerReflectionInfo",
+    "Alarm",
+    "Status",
+    "Defragment",
+    "Hash",
+    "HashKV",
+    "MoveLeader",
+    "Downgrade",
+    "AuthStatus",
+    "Authenticate",
+    "LeaseKeepAlive",
+    "Capacity",
+    "Session",
+    "Health",
+    "Damage",
+    "SlowCalls",
+];
+
 /// Whether a method streams its requests or responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::api::rpc) enum Cardinality {
@@ -41,6 +64,7 @@ pub(in crate::api::rpc) struct Method {
     pub(super) waits_for_other_calls: bool,
     /// Whether a call may be sent to another member while it waits for consensus.
     pub(super) may_detour: bool,
+    pub(super) is_served_in_quarantine: bool,
     labels: [&'static str; 3],
     counters: OnceLock<MethodCounters>,
     seconds: OnceLock<Histogram>,
@@ -68,6 +92,8 @@ impl Method {
             service,
             waits_for_other_calls: ["Lock", "Campaign"].contains(&name),
             may_detour: service.starts_with("etcdserverpb.") && ONE_STEP_METHODS.contains(&name),
+            is_served_in_quarantine: SERVED_IN_QUARANTINE.contains(&service)
+                || SERVED_IN_QUARANTINE.contains(&name),
             labels,
             counters: OnceLock::new(),
             seconds: OnceLock::new(),

@@ -43,6 +43,33 @@ impl Consensus {
         }
     }
 
+    /// Whether this member must answer nothing from its store, because the data is wrong or belongs
+    /// to another history than the cluster's.
+    pub fn is_quarantined(&self) -> bool {
+        self.inner.shared.damage.is_quarantined.load(Relaxed)
+    }
+
+    pub fn set_quarantined(&self, is_quarantined: bool) {
+        let damage = &self.inner.shared.damage;
+        damage.quarantine.send_if_modified(|current| {
+            damage.is_quarantined.store(is_quarantined, Relaxed);
+            std::mem::replace(current, is_quarantined) != is_quarantined
+        });
+    }
+
+    /// Resolves when this member [is quarantined](Consensus::is_quarantined).
+    pub(crate) async fn quarantined(&self) {
+        let mut quarantine = self.inner.shared.damage.quarantine.subscribe();
+        // Waiting cannot fail, because `self` owns the sender.
+        let _ = quarantine.wait_for(|is_quarantined| *is_quarantined).await;
+    }
+
+    /// Resolves if a message from another history was dropped since this last resolved.
+    pub(crate) async fn refused_other_history(&self) {
+        let damage = &self.inner.shared.damage;
+        damage.refused_other_history.notified().await;
+    }
+
     /// Describes a peer's proof that this member has lost its log or a part of it. The caller should
     /// persist the proof, because the next peer may not know of the loss.
     ///

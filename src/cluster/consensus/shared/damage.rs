@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::cluster::consensus::replica::LogLoss;
 
@@ -15,6 +15,12 @@ pub(in crate::cluster::consensus) struct SharedDamage {
     /// Whether this member is damaged, and an undamaged one can serve its clients.
     pub(in crate::cluster::consensus) prefers_others: AtomicBool,
     pub(in crate::cluster::consensus) preference_changed: Notify,
+    /// Whether this member must answer nothing from its store.
+    pub(in crate::cluster::consensus) quarantine: watch::Sender<bool>,
+    /// A copy of `quarantine` that is cheap enough to read on every request.
+    pub(in crate::cluster::consensus) is_quarantined: AtomicBool,
+    /// Notified when a message is dropped because its sender has another history.
+    pub(in crate::cluster::consensus) refused_other_history: Notify,
     /// Set once a peer's message shows that this member's log was wiped or truncated.
     pub(in crate::cluster::consensus) log_loss: OnceLock<LogLoss>,
 }

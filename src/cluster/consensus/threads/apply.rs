@@ -241,6 +241,8 @@ impl Applier {
 
     fn apply_entry(&mut self, entry: &Entry, waiter: Option<Waiter>) -> Result<(), ApplyFailure> {
         let (index, term) = (entry.index, entry.term);
+        self.machine
+            .note_committed(LogId { index, term }, &entry.data);
         let command = self.decoder.command(entry);
         match command.map_err(|source| ApplyFailure::Decode { index, source })? {
             Some(command) => self.apply_command(entry, command, waiter)?,

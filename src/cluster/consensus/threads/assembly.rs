@@ -21,6 +21,7 @@ use crate::cluster::consensus::snapshot::{SnapshotInstaller, SnapshotSource};
 use crate::formats::wal::{
     LogHistory, Losses, MAX_KEPT_ENTRIES, Metadata, Wal, WalError, WalSettings,
 };
+use crate::state::log_id::LogId;
 use crate::state::machine::members::Identity;
 use crate::state::machine::{Conf, Effects, Machine, is_just_installed};
 use crate::state::storage::Engine;
@@ -129,7 +130,7 @@ pub(in crate::cluster::consensus) fn assemble(
         queues,
         private.turns,
     ));
-    note_lease_entries(&shared, &log, applied)?;
+    note_unapplied_entries(&shared, &mut machine, &log, recovered.hard_state.commit)?;
     if machine.published().is_removed(settings.member_id) {
         shared.membership.set_removed();
     }
@@ -206,14 +207,24 @@ pub(in crate::cluster::consensus) fn assemble(
     })
 }
 
-/// Notes the grants and revocations among the entries that the log has beyond `applied`.
-fn note_lease_entries(shared: &SharedState, log: &Wal, applied: u64) -> Result<(), WalError> {
+/// Reads the entries that the machine has not applied, for what must be known before the first
+/// message of a peer: the grants and revocations, and the id of the history.
+fn note_unapplied_entries(
+    shared: &SharedState,
+    machine: &mut Machine,
+    log: &Wal,
+    committed: u64,
+) -> Result<(), WalError> {
     /// Bounds the memory for a long log.
     const READ_BYTES: u64 = 4 << 20;
-    let mut next = applied + 1;
+    let mut next = machine.last_applied().index + 1;
     while next <= log.last_index() {
         let entries = log.read(next, log.last_index() + 1, READ_BYTES)?;
         shared.lease_entries.appended(&entries);
+        for entry in entries.iter().take_while(|entry| entry.index <= committed) {
+            let (index, term) = (entry.index, entry.term);
+            machine.note_committed(LogId { index, term }, &entry.data);
+        }
         next += entries.len() as u64;
     }
     Ok(())

@@ -27,10 +27,13 @@ use std::sync::Arc;
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
+use raft::eraftpb::Message;
+
 use super::apply::ApplyBatch;
 use super::apply_queue::ApplyQueue;
 use super::log_writer::LogWriter;
 use crate::cluster::consensus::error::ProposeError;
+use crate::cluster::consensus::histories;
 use crate::cluster::consensus::outbox::{Transport, peers_of};
 use crate::cluster::consensus::queues::channel::{Receiver, Sender};
 use crate::cluster::consensus::queues::inbox::{DriveEvent, Persisted};
@@ -295,17 +298,30 @@ impl Drive {
                 let _ = reply.send(replica.successors());
             }
             DriveEvent::Gone(id) => replica.peer_gone(id),
-            DriveEvent::Received(received) => {
-                replica.step(received.take());
-                if let Some(log_loss) = replica.log_loss() {
-                    self.parts.shared.damage.log_loss.get_or_init(|| log_loss);
-                    self.parts.shared.lifecycle.fail(log_loss);
-                }
-            }
+            DriveEvent::Received(received) => self.receive(received.take()),
             DriveEvent::Unreachable(id) => replica.unreachable(id),
             DriveEvent::SnapshotSent { id, ok } => replica.snapshot_sent(id, ok),
             DriveEvent::Removed => self.parts.shared.membership.set_removed(),
             DriveEvent::Stop => self.stop_deadline = Some(Instant::now() + DRAIN_TIMEOUT),
+        }
+    }
+
+    fn receive(&mut self, mut message: Message) {
+        let DriveParts {
+            replica,
+            shared,
+            published,
+            ..
+        } = &mut self.parts;
+        if histories::take_from(&mut message).differs_from(published.history_id()) {
+            shared.damage.refused_other_history.notify_one();
+            return;
+        }
+
+        replica.step(message);
+        if let Some(log_loss) = replica.log_loss() {
+            shared.damage.log_loss.get_or_init(|| log_loss);
+            shared.lifecycle.fail(log_loss);
         }
     }
 
@@ -379,11 +395,9 @@ impl Drive {
             shared.serving_state.set(self.parts.replica.serving_state());
             shared.raft.set_role(role.leader, role.term, is_leader);
         }
-        if !output.messages.is_empty() {
-            self.parts.transport.send(output.messages);
-        }
+        self.send(output.messages);
         if let Some(index) = output.committed {
-            shared.raft.set_committed_index(index);
+            self.parts.shared.raft.set_committed_index(index);
         }
         for waiter in output.deposed {
             // Sending fails if the caller has given up.
@@ -412,6 +426,17 @@ impl Drive {
         }
     }
 
+    fn send(&mut self, mut messages: Vec<Message>) {
+        if messages.is_empty() {
+            return;
+        }
+        let history_id = self.parts.published.history_id();
+        for message in &mut messages {
+            histories::put_into(message, history_id);
+        }
+        self.parts.transport.send(messages);
+    }
+
     fn queue_write(&self, write: LogWrite) {
         // The replica limits its writes. The log writer ends only after a failure, which
         // ends this loop too.
@@ -420,9 +445,7 @@ impl Drive {
 
     fn persisted(&mut self, persisted: Persisted) {
         self.last_sync = persisted.took;
-        if !persisted.messages.is_empty() {
-            self.parts.transport.send(persisted.messages);
-        }
+        self.send(persisted.messages);
         self.parts.replica.persisted(persisted.number);
     }
 

@@ -23,6 +23,8 @@ pub(super) enum SendError {
     Gone,
     #[error("the leader or the members have changed since raft asked for a snapshot")]
     Outdated,
+    #[error("this member's data was found wrong during the transfer")]
+    WrongData,
     #[error("cannot read the checkpoint: {0}")]
     Read(#[from] io::Error),
     #[error(transparent)]

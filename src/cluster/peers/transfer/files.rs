@@ -89,6 +89,9 @@ pub(super) async fn send_chunks(
             let began = Instant::now();
             let part = read(checkpoint.clone(), file, offset, len).await;
             let part = part.inspect_err(|_| engine.suspect())?;
+            if engine.wrong_data().is_some() {
+                return Err(SendError::WrongData);
+            }
             let sent = timeout(STALL_LIMIT, sender.send(part)).await;
             if sent.map_err(|_| SendError::Stalled)?.is_err() {
                 // The call has ended. Wait for `send` to get the reason and drop this future.

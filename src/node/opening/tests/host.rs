@@ -114,6 +114,7 @@ fn record(opened: &Opened, peers: &[Member]) {
         cluster_id: CLUSTER_ID,
         member_id: opened.identity.member_id,
         peers: peers.iter().map(MemberInfo::from).collect(),
+        history_id: opened.machine.published().history_id(),
     };
     let text = serde_json::to_string(&known).unwrap();
     let markers = opened.data_dir.markers();

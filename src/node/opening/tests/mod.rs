@@ -46,6 +46,7 @@ fn running(cluster_id: u64, has_leader: bool, listed: &[usize]) -> PeerState {
         state_bytes: 0,
         space: None,
         is_leaving: false,
+        history_id: 0.into(),
     })
 }
 

@@ -1,27 +1,28 @@
 //! Compares the members' keys once per `--stele-scrub-period`, and reports a difference.
 //!
 //! Checksums cannot show that a member has wrong data in sound files. Only its peers can. A finding
-//! is logged and sets a metric, but raises no alarm and stops nothing.
+//! is logged and sets a metric. The member that it names [confirms](confirming) it, and is repaired.
 //!
 //! The leader compares when its [`ComparisonRecord`] is due. Before that, every member whose record is
 //! due asks its peers for a newer one. So restarts and changes of the leader neither repeat nor delay
 //! a comparison, and every member's metrics show the findings.
 
+mod confirming;
 mod record;
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use tracing::{error, info, warn};
 
-use super::MemberData;
 use super::records::unix_time;
+use super::{MemberData, in_hex};
 use crate::cluster::chores::check_hash::Subject;
 use crate::cluster::chores::comparison::{HashComparison, compare};
 use crate::cluster::peers::HashPace;
 use crate::cluster::peers::requests::{BodyOrRefusal, MemberInfo, PeerRequest, json};
 use crate::metrics;
+use crate::node::divergence::DivergenceStop;
 use crate::state::storage::data_dir::MarkerFile;
 use record::{ComparisonRecord, Findings};
 
@@ -44,14 +45,21 @@ const UNKNOWN_MEMBER: &str = "unknown";
 /// A record, and the time on the clock of the member that has sent it.
 type SentRecord = (ComparisonRecord, Duration);
 
-pub(in crate::node) async fn run(member: MemberData, subject: Subject, period: Duration) {
+pub(in crate::node) async fn run(
+    member: MemberData,
+    subject: Subject,
+    stop: DivergenceStop,
+    period: Duration,
+) {
     let look_interval = (period / RETRIES_PER_PERIOD).clamp(MIN_LOOK_INTERVAL, MAX_LOOK_INTERVAL);
     let mut comparer = Comparer {
         member,
         subject,
+        stop,
         period,
         record: None,
         retry_at: Instant::now(),
+        confirm_at: Instant::now(),
         shown: None,
     };
     loop {
@@ -73,11 +81,14 @@ pub(super) async fn answer(member: &MemberData, cluster_id: u64) -> BodyOrRefusa
 struct Comparer {
     member: MemberData,
     subject: Subject,
+    stop: DivergenceStop,
     period: Duration,
     /// `None` until this member has had peers to compare with.
     record: Option<ComparisonRecord>,
-    /// This member begins no comparison before this time.
+    /// As the leader, this member begins no comparison before this time.
     retry_at: Instant,
+    /// Likewise, for confirming a finding about itself.
+    confirm_at: Instant,
     /// The labels that the metric of differences has. `None` before it is first set.
     shown: Option<Vec<String>>,
 }
@@ -100,14 +111,26 @@ impl Comparer {
 
         let may_compare =
             self.member.consensus.status().is_leader && Instant::now() >= self.retry_at;
-        if may_compare
-            && record.is_due(unix_time(), self.period)
-            && let Some(findings) = self.compare().await
-        {
-            // Another leader may have ended a comparison meanwhile.
-            self.ask_peers(&mut record).await;
-            record.add(findings);
-            self.keep(&mut record).await;
+        if may_compare && record.is_due(unix_time(), self.period) {
+            let began_at = unix_time();
+            let (comparison, retry_at) = self.compare().await;
+            self.retry_at = retry_at;
+            if let Some(comparison) = comparison {
+                let findings = self.judge(&comparison, began_at);
+                // Another leader may have ended a comparison meanwhile.
+                self.ask_peers(&mut record).await;
+                record.add(findings);
+                self.keep(&mut record).await;
+            }
+        }
+
+        let is_named = record.differing.contains(&self.member.identity.member_id);
+        if is_named && Instant::now() >= self.confirm_at {
+            let (comparison, retry_at) = self.compare().await;
+            self.confirm_at = retry_at;
+            if let Some(comparison) = comparison {
+                confirming::act(&self.member, &comparison, &self.stop).await;
+            }
         }
     }
 
@@ -143,23 +166,19 @@ impl Comparer {
         None
     }
 
-    async fn compare(&mut self) -> Option<Findings> {
+    /// Also returns the earliest time for a repetition.
+    async fn compare(&self) -> (Option<HashComparison>, Instant) {
         let began = Instant::now();
-        let began_at = unix_time();
         let outcome = compare(&self.member.consensus, &self.subject, HashPace::Background).await;
+        if let Err(error) = &outcome {
+            warn!(%error, "failed to compare the members' hashes, will retry");
+        }
 
         let took = began.elapsed();
         let interval = (PAUSE_FACTOR * took).clamp(self.period / RETRIES_PER_PERIOD, self.period);
         // Even with a very short period, leave a pause in which compactions can free space.
-        self.retry_at = began + interval.max(took + took.min(self.period));
-
-        match outcome {
-            Ok(comparison) => Some(self.judge(&comparison, began_at)),
-            Err(error) => {
-                warn!(%error, "failed to compare the members' hashes, will retry");
-                None
-            }
-        }
+        let retry_at = began + interval.max(took + took.min(self.period));
+        (outcome.ok(), retry_at)
     }
 
     /// Logs and returns what the comparison shows.
@@ -262,9 +281,4 @@ impl Comparer {
 async fn read_record(member: &MemberData) -> Option<ComparisonRecord> {
     let reading = member.blocking(|member| member.markers.read(MarkerFile::Compared));
     serde_json::from_str(&reading.await?).ok()
-}
-
-fn in_hex(ids: &BTreeSet<u64>) -> String {
-    let ids: Vec<String> = ids.iter().map(|id| format!("{id:x}")).collect();
-    ids.join(",")
 }

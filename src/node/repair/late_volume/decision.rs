@@ -154,6 +154,7 @@ mod tests {
             state_bytes: 0,
             space: None,
             is_leaving: false,
+            history_id: 0.into(),
         }
     }
 

@@ -25,6 +25,9 @@ const NO_PEER: &str = "it has no peer; try `etcdctl snapshot save` while it runs
      hold data that its files have lost; if that fails, stop it and run `stele snapshot restore` \
      on its data directory";
 
+const WRONG_WITHOUT_PEER: &str = "it has no peer; stop it, and run `stele snapshot restore` on its \
+     data directory, which takes the keys from their history";
+
 /// Gets a value when a fetched store is in place, and the node should restart. The value keeps the
 /// log's segments that the store needs.
 pub(in crate::node) type FetchedSender = watch::Sender<Option<Hold>>;
@@ -95,9 +98,11 @@ impl Repairer {
 
     async fn failures(&self) -> Failures {
         let MemberData { engine, log, .. } = &self.member;
-        let is_store_marked = engine.damage().is_some();
+        let damage = engine.damage();
+        let is_store_marked = damage.is_some();
+        let store_failure = damage.or_else(|| engine.last_failed_read());
         Failures {
-            store: engine.last_failed_read().map(|failure| failure.kind),
+            store: store_failure.map(|failure| failure.kind),
             is_store_marked,
             log: log.damage().map(|failure| failure.kind),
             is_below_late_volume: is_store_marked && replaced_path(&self.location).await.is_some(),
@@ -110,11 +115,14 @@ impl Repairer {
         action: RepairAction,
     ) -> Result<AfterRepair, Box<dyn Error + Send + Sync>> {
         let member = &self.member;
-        let peers: Vec<_> = member.peers().into_iter().map(|peer| peer.urls).collect();
+        let mut peers = member.peers();
+        let wrong_data = member.engine.wrong_data();
         if peers.is_empty()
             && let Some(failure) = member.engine.damage()
         {
-            let advice = if failure.kind == FailureKind::Unreadable {
+            let advice = if wrong_data.is_some() {
+                WRONG_WITHOUT_PEER
+            } else if failure.kind == FailureKind::Unreadable {
                 CHECK_DISK
             } else {
                 NO_PEER
@@ -131,7 +139,13 @@ impl Repairer {
             self.renew_log().await?;
             return Ok(AfterRepair::KeepRunning);
         }
-        self.fetch_store(&peers).await
+
+        // A member outside the majority may be wrong too, without knowing it yet.
+        if let Some(wrong) = wrong_data.filter(|wrong| !wrong.majority.is_empty()) {
+            peers.retain(|peer| wrong.majority.contains(&peer.id));
+        }
+        let urls = Vec::from_iter(peers.into_iter().map(|peer| peer.urls));
+        self.fetch_store(&urls).await
     }
 
     /// Fetches the store of one of the `peers`, and then asks the node to restart.
@@ -144,7 +158,11 @@ impl Repairer {
             .fetched
             .as_ref()
             .ok_or("only the stele binary replaces a store")?;
-        let Some(source) = self.fetcher.find_source(peers, &mut self.retries).await else {
+        let history_id = member.published.history_id();
+        let finding = self
+            .fetcher
+            .find_source(peers, history_id, &mut self.retries);
+        let Some(source) = finding.await else {
             return Ok(AfterRepair::KeepRunning);
         };
 
@@ -213,6 +231,10 @@ impl Repairer {
     }
 
     async fn verify_store(&self, verify: fn(&Engine) -> Result<(), StorageError>) {
+        // Sound files would not make wrong data right.
+        if self.member.engine.wrong_data().is_some() {
+            return;
+        }
         match self
             .member
             .blocking(move |member| verify(&member.engine))

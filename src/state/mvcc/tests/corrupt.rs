@@ -267,3 +267,34 @@ fn counts_that_are_made_anew_have_several_keys_in_a_block() {
     let committed = fixture.store.shared().load();
     assert_eq!(committed.counts.fence_below(None), b"");
 }
+
+/// Each of these rows is well-formed, and a read of it succeeds.
+#[test]
+fn a_current_row_that_the_history_does_not_lead_to() {
+    let mut fixture = Fixture::new();
+    let row = |fixture: &Fixture, key| fixture.engine.row(Column::Current, key).unwrap().unwrap();
+    fixture.put("a", "1");
+    let outdated = row(&fixture, b"a");
+    fixture.put("a", "2");
+    let sound = row(&fixture, b"a");
+    let mut other_value = sound.clone();
+    *other_value.last_mut().unwrap() = b'3';
+
+    let is_sound = |fixture: &Fixture| {
+        let no_pause = || Ok::<(), StorageError>(());
+        let state = fixture.store.changes().unwrap();
+        state.current_keys_match_history(&no_pause).unwrap()
+    };
+    for wrong in [&outdated, &other_value] {
+        overwrite(&fixture, Column::Current, b"a", wrong);
+        assert!(!is_sound(&fixture));
+    }
+
+    let mut batch = Batch::new();
+    batch.delete(Column::Current, b"a");
+    fixture.engine.write(batch).unwrap();
+    assert!(!is_sound(&fixture));
+
+    overwrite(&fixture, Column::Current, b"a", &sound);
+    assert!(is_sound(&fixture));
+}

@@ -54,7 +54,23 @@ impl Store {
         } else if has_bytes && counted.bytes != live.bytes {
             differs("bytes", counted.bytes, live.bytes);
         }
+
+        // The checks above name a row, but see only the keys that `Current` has.
+        if check.checked.problems.is_empty()
+            && let Err(problem) = self.check_current_keys()
+        {
+            check.add(problem);
+        }
         check.checked
+    }
+
+    fn check_current_keys(&self) -> Result<(), StorageError> {
+        let no_pause = || Ok::<(), StorageError>(());
+        if self.changes()?.current_keys_match_history(&no_pause)? {
+            return Ok(());
+        }
+        let problem = "a key is missing or outdated, or a change has replaced a wrong value";
+        Err(StorageError::corrupt(Column::Current, b"", problem))
     }
 }
 

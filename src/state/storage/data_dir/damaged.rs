@@ -9,6 +9,7 @@ use super::marker_files::{MARKER_FILE_NAMES, MarkerFile};
 use super::{DIVERGED, DirContent, FORMAT, FORMAT_VERSION, MEMBER, SNAP, WAL};
 use super::{etcd_database, format_in, has_state, is_state_file};
 use crate::state::storage::OpenError;
+use crate::state::storage::generation::wrong_data;
 
 /// A data directory that is only read. No server can start on it until this is dropped.
 pub(crate) struct DamagedDir {
@@ -44,8 +45,11 @@ impl DamagedDir {
                 return Err(at(&file)(error));
             }
         }
-        let marks =
-            [DIVERGED, MARKER_FILE_NAMES[MarkerFile::Forgot as usize]].map(|name| snap.join(name));
+        let marks = [
+            snap.join(DIVERGED),
+            snap.join(MARKER_FILE_NAMES[MarkerFile::Forgot as usize]),
+            store.join(wrong_data::FILE),
+        ];
         Ok(DamagedDir {
             store,
             wal: member.join(WAL),

@@ -86,7 +86,7 @@ fn wait_for_lock(data_dir: &Path, path: &Path, file: File) -> Result<File, OpenE
 }
 
 /// Replaces the content of a file atomically.
-pub(super) fn write_durably(path: &Path, text: &str) -> io::Result<()> {
+pub(in crate::state::storage) fn write_durably(path: &Path, text: &str) -> io::Result<()> {
     rename_durably(&write_beside(path, text)?, path)
 }
 

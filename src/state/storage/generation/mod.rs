@@ -14,6 +14,7 @@ mod manifest_file;
 mod merges;
 mod soundness;
 mod trash;
+pub(super) mod wrong_data;
 
 use super::disk::free_bytes;
 use super::options::{self, Memory};
@@ -31,11 +32,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use trash::Trash;
+use wrong_data::WrongData;
 
 pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) trash: Trash,
     pub(super) damage: DamageMark,
+    wrong_data: Mutex<Option<WrongData>>,
     pub(super) gaps: Gaps,
     pub(super) measured_blobs: Mutex<MeasuredBlobs>,
     droppable: Mutex<Droppable>,
@@ -120,7 +123,7 @@ impl Generation {
         let last_dead_log_key = LastDeadKey::default();
         let columns = descriptors(memory, paused, &last_dead_log_key)?;
         let db = DB::open_cf_descriptors(&database, dir, columns)?;
-        let mut generation = Generation::new(db, trash, last_dead_log_key);
+        let mut generation = Generation::new(db, trash, last_dead_log_key)?;
         generation.damage = DamageMark::of(dir);
         if let Some(free_bytes) = scarce_bytes {
             generation.merges.lock().paused = PAUSABLE.to_vec();
@@ -143,11 +146,16 @@ impl Generation {
             columns.retain(|column| column.name() != values);
         }
         let db = DB::open_cf_descriptors_read_only(&database, dir, columns, false)?;
-        Ok(Generation::new(db, trash, LastDeadKey::default()))
+        Generation::new(db, trash, LastDeadKey::default())
     }
 
-    fn new(db: DB, trash: Trash, last_dead_log_key: LastDeadKey) -> Generation {
-        Generation {
+    fn new(
+        db: DB,
+        trash: Trash,
+        last_dead_log_key: LastDeadKey,
+    ) -> Result<Generation, StorageError> {
+        Ok(Generation {
+            wrong_data: Mutex::new(WrongData::read(db.path())?),
             db,
             trash,
             damage: DamageMark::default(),
@@ -159,7 +167,7 @@ impl Generation {
             rewrites_after_reads: AtomicBool::new(false),
             is_listed: AtomicBool::new(false),
             listed_rows: AtomicU64::new(0),
-        }
+        })
     }
 
     /// Whether the column exists. Only `Values` can be missing, in a format 1 state that is opened

@@ -18,6 +18,7 @@ use rustix::fs::OFlags;
 
 use super::Generation;
 use super::manifest_file::read_manifest;
+use super::wrong_data::WrongData;
 use crate::state::storage::copies::manifest::StateFile;
 use crate::state::storage::{Bounds, Column, DiskFailure, Engine, FailureKind, StorageError};
 
@@ -34,7 +35,33 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 impl Engine {
     /// What was found to be wrong with the current state.
     pub(crate) fn damage(&self) -> Option<DiskFailure> {
-        self.present().damage.get()
+        let wrong_data = self.wrong_data().map(|wrong| DiskFailure {
+            kind: FailureKind::Corrupt,
+            file: None,
+            text: wrong.finding,
+        });
+        wrong_data.or_else(|| self.present().damage.get())
+    }
+
+    pub fn wrong_data(&self) -> Option<WrongData> {
+        self.present().wrong_data.lock().clone()
+    }
+
+    /// Marks the current state. After an error the mark holds too, but only until a restart.
+    pub fn mark_wrong(&self, wrong: WrongData) -> Result<(), StorageError> {
+        let generation = self.generation();
+        *generation.wrong_data.lock() = Some(wrong.clone());
+        wrong.write(generation.db.path())
+    }
+
+    /// Removes that mark, because an operator has chosen this data.
+    pub(crate) fn accept_data(&self) -> Result<(), StorageError> {
+        let generation = self.generation();
+        let Some(wrong) = generation.wrong_data.lock().take() else {
+            return Ok(());
+        };
+        tracing::warn!(finding = wrong.finding, "serving data that was found wrong");
+        WrongData::remove(generation.db.path())
     }
 
     /// The last failed read since a verification passed. It need not be damage yet.
@@ -51,7 +78,7 @@ impl Engine {
         self.is_suspected.swap(false, Relaxed)
     }
 
-    /// Verifies the whole state, and sets or clears [`Engine::damage`].
+    /// Verifies all files of the state, and sets or clears the [`Engine::damage`] that concerns them.
     pub(crate) fn verify(&self) -> Result<(), StorageError> {
         let generation = self.generation();
         let failed_read = self.last_failed_read();
@@ -330,6 +357,25 @@ mod tests {
                 assert_eq!((engine.verify(), engine.damage()), (Ok(()), None));
             }
         }
+    }
+
+    #[test]
+    fn the_mark_of_wrong_data_outlasts_a_verification_and_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || open_with_fixed_files(dir.path());
+        let wrong = WrongData {
+            finding: "its keys differ".to_owned(),
+            majority: vec![0xa, u64::MAX],
+        };
+        let engine = open();
+        engine.mark_wrong(wrong.clone()).unwrap();
+        engine.verify().unwrap();
+        assert_eq!(engine.damage().unwrap().text, wrong.finding);
+        drop(engine);
+
+        assert_eq!(open().wrong_data(), Some(wrong));
+        open().accept_data().unwrap();
+        assert_eq!(open().damage(), None);
     }
 
     #[test]

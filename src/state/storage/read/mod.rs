@@ -237,6 +237,13 @@ impl Lookup for Engine {
     }
 }
 
+impl Engine {
+    /// One row as it is stored. Tests use this to plant wrong data.
+    pub fn row(&self, column: Column, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        self.get(column, key)
+    }
+}
+
 impl Generation {
     pub(crate) fn snapshot(self: &Arc<Self>) -> Snapshot {
         Snapshot::new(self, None)

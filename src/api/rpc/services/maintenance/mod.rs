@@ -71,6 +71,9 @@ impl MaintenanceService {
         let mut errors = errors(consensus.leader, &self.published.alarms());
         let damage = self.consensus.damage();
         errors.extend(damage.map(|finding| format!("stele: this member is damaged: {finding}")));
+        if self.consensus.is_quarantined() {
+            errors.push(status::QUARANTINED.to_string());
+        }
         Ok(StatusResponse {
             header: self.header.current(),
             version: SERVER_VERSION.to_owned(),

@@ -109,5 +109,6 @@ fn answer(world: &World, host: usize) -> Option<PeerState> {
         state_bytes: disk.store_mib << 20,
         space: Some(space_report(world, host)),
         is_leaving: member.is_leaving,
+        history_id: 0.into(),
     }))
 }

@@ -7,6 +7,9 @@
 //!
 //! A removed id is never reused, because peers would mistake the new member for the removed one.
 
+mod beginning;
+pub(super) mod history_id;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
@@ -20,6 +23,7 @@ use crate::state::mvcc::Writer;
 use crate::state::storage::{
     Batch, Column, Engine, Lookup, MetaRows as _, StorageError, decode_meta,
 };
+use history_id::{Beginning, HistoryId};
 
 /// Each `Member` is stored in `Meta` under this prefix plus its id (big-endian).
 pub(super) const PREFIX: &[u8] = b"member/";
@@ -55,6 +59,8 @@ pub enum Start {
     /// A founding member. The initial state is the same on all founders and counts as applied at
     /// index 1, term 1. Members that join later get it as a snapshot.
     NewCluster,
+    /// Like `NewCluster`, for a state that a restore has filled.
+    Restored(HistoryId),
     /// A member that joins an existing cluster. It stores only enough to reach the leader, which
     /// then sends it a snapshot. An etcd leader may send the whole log instead.
     Joining,
@@ -91,9 +97,16 @@ impl Identity {
         for member in members {
             batch.put(Column::Meta, &row_key(member.id), &member.encode_to_vec());
         }
-        if start == Start::NewCluster {
+        let history_id = match start {
+            Start::NewCluster => Some(HistoryId::EMPTY),
+            Start::Restored(id) => Some(id),
+            Start::Joining => None,
+        };
+        if let Some(id) = history_id {
             let LogId { index, term } = FIRST_ENTRY;
             crate::state::mvcc::put_applied(&mut batch, index, term);
+            let seen_index = Some(index);
+            Beginning { id, seen_index }.put(&mut batch);
         }
         engine.write(batch)?;
         engine.flush()
@@ -274,8 +287,8 @@ impl Machine {
     }
 
     /// Implements `--force-new-cluster`: removes all other members, and keeps this member's id and
-    /// data. Membership changes that are still in the log, up to `last_term`, are ignored from now
-    /// on, because they could bring back lost members.
+    /// data, even if that data was found wrong. Membership changes that are still in the log, up to
+    /// `last_term`, are ignored from now on, because they could bring back lost members.
     pub fn force_alone(&mut self, member_id: u64, last_term: u64) -> Result<(), StorageError> {
         let others: Vec<u64> = self.members.by_id.keys().copied().collect();
         for id in others.into_iter().filter(|id| *id != member_id) {
@@ -295,7 +308,8 @@ impl Machine {
         self.members_changed();
         self.commit_staged()?;
         // Flush, because this change is not in the raft log and cannot be replayed after a crash.
-        self.engine.flush()
+        self.engine.flush()?;
+        self.engine.accept_data()
     }
 
     fn remove_member(&mut self, id: u64) {
