@@ -17,6 +17,7 @@ use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::proxy::Mode;
 use crate::support::requests::get_request;
+use crate::support::rows::{falsify_value, remove_history_id};
 use crate::support::wait::Wait;
 
 /// Without a temporary directory, even a small store is compared through calls.
@@ -68,10 +69,12 @@ async fn save(dir: &TempDir, name: &str, fill: impl AsyncFnOnce(&Client)) {
     assert!(saved.status.success(), "{}", printed(&saved));
 }
 
+/// Without its id, the member joins members that were restored from another file.
 fn restore(file: &Path, server: &Server) {
     let mut command = Command::new(Program::Stele.path());
     command.args(server.member_restore_arguments(file));
     assert!(command.status().unwrap().success());
+    remove_history_id(server);
 }
 
 /// Starts a cluster in which each member is restored from its own file.
@@ -256,6 +259,31 @@ async fn calls_find_a_different_key_lease_user_and_role() {
         assert!(text.lines().any(|line| line == item), "{item}: {text}");
     }
     assert!(!text.contains("secret"), "{text}");
+}
+
+/// The history is right, so the members' hashes and snapshots are equal. The keys are on different pages.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_current_values_are_named_at_any_size() {
+    let mut cluster = Cluster::start(&[Program::Stele; 2], settings()).await;
+    for number in 10..50 {
+        cluster
+            .root(1)
+            .await
+            .put(format!("{number}"), "right")
+            .await;
+    }
+    cluster.servers[1].stop().await;
+    for key in ["10", "49"] {
+        falsify_value(&cluster.servers[1], key, "right", "wrong");
+    }
+    cluster.restart(1, None).await;
+
+    let by_snapshots = shell("$STELE check cluster", &cluster.urls()).await;
+    for (code, text) in [by_snapshots, check_through_calls(&cluster, "").await] {
+        assert_eq!(code, 1, "{text}");
+        let keys = text.lines().filter(|line| line.starts_with("key"));
+        assert_eq!(Vec::from_iter(keys), ["key 10", "key 49"], "{text}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,10 +1,12 @@
-//! Compares large stores through ordinary calls, and stores nothing.
+//! Compares the members through ordinary calls, and stores nothing.
 //!
-//! | data | voters | learners, which serve only reads of keys |
-//! |---|---|---|
-//! | leases, users and other small [`tables`] | their lists | not compared |
-//! | current keys | HashKV; if that differs, [`KeyPages`] names a key | [`KeyPages`] reads them all |
-//! | history | HashKV | not compared |
+//! | data | of which stores | voters | learners, which serve only reads of keys |
+//! |---|---|---|---|
+//! | current keys | all | [`KeyPages`] reads them | the same |
+//! | history | large ones | HashKV | not compared |
+//! | leases, users and other small [`tables`] | large ones | their lists | not compared |
+//!
+//! The current keys are read as clients read them, because hashes and snapshots come from the history.
 //!
 //! Clients may write and compact meanwhile. Each step first waits until all members have applied what
 //! was committed, so a member that lags is never taken for one that differs.
@@ -13,7 +15,7 @@ use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::keys::KeyPages;
-use super::verdict::ClusterVerdict;
+use super::verdict::{ClusterVerdict, MAX_SHOWN};
 use super::{MAX_ROUNDS, PAUSE, START_LIMIT, tables};
 use crate::cli::client::ClientOptions;
 use crate::cli::client::error::{CallError, CallErrorKind};
@@ -34,34 +36,29 @@ const RENEWAL_SECONDS: u64 = 30;
 
 const COMPACTED: &str = "required revision has been compacted";
 
-/// `reason` says why no snapshots are compared.
-pub(super) async fn compare(
+/// Adds the current keys to the `verdict` of the snapshots.
+pub(super) async fn compare_current_keys(
+    client: &ClientOptions,
+    members: &mut [FoundMember<'_>],
+    verdict: ClusterVerdict,
+) -> Result<ClusterVerdict, CallError> {
+    let mut comparison = CallComparison::new(client, members, verdict);
+    let outcome = comparison.compare_current_keys().await;
+    comparison.finish(outcome)
+}
+
+/// Compares all that calls can show. `reason` says why no snapshots are compared.
+pub(super) async fn compare_all(
     client: &ClientOptions,
     members: &mut [FoundMember<'_>],
     reason: &str,
 ) -> Result<ClusterVerdict, CallError> {
-    let mut comparison = CallComparison {
-        client,
-        members,
-        progress: ProgressBar::with_lines(),
-        is_hashed: Vec::new(),
-        verdict: ClusterVerdict::default(),
-    };
+    let mut comparison = CallComparison::new(client, members, ClusterVerdict::default());
     let in_tables = comparison.compare_tables().await?;
     let outcome = comparison.compare_keys().await;
+    comparison.verdict.differences.extend(in_tables);
 
-    let mut verdict = comparison.verdict;
-    verdict.differences.extend(in_tables);
-    if let Err(error) = outcome {
-        if verdict.differences.is_empty() {
-            return Err(error);
-        }
-        // A known difference matters more. The alarm CORRUPT, for one, can make reads fail.
-        verdict
-            .notes
-            .push(format!("not all keys were compared: {error}"));
-    }
-
+    let mut verdict = comparison.finish(outcome)?;
     verdict.notes.push(format!(
         "not compared: passwords, the TTLs of leases, and removed members, because {reason}"
     ));
@@ -78,12 +75,36 @@ struct CallComparison<'c, 'm> {
     client: &'c ClientOptions,
     members: &'c mut [FoundMember<'m>],
     progress: ProgressBar,
-    /// For each member, whether it has given a hash.
-    is_hashed: Vec<bool>,
     verdict: ClusterVerdict,
 }
 
-impl CallComparison<'_, '_> {
+impl<'c, 'm> CallComparison<'c, 'm> {
+    fn new(
+        client: &'c ClientOptions,
+        members: &'c mut [FoundMember<'m>],
+        verdict: ClusterVerdict,
+    ) -> CallComparison<'c, 'm> {
+        CallComparison {
+            client,
+            members,
+            progress: ProgressBar::with_lines(),
+            verdict,
+        }
+    }
+
+    /// `outcome` is that of comparing the keys.
+    fn finish(mut self, outcome: Result<(), CallError>) -> Result<ClusterVerdict, CallError> {
+        if let Err(error) = outcome {
+            if self.verdict.differences.is_empty() {
+                return Err(error);
+            }
+            // A known difference matters more. The alarm CORRUPT, for one, can make reads fail.
+            let note = format!("not all keys were compared: {error}");
+            self.verdict.notes.push(note);
+        }
+        Ok(self.verdict)
+    }
+
     async fn compare_tables(&mut self) -> Result<Vec<DifferingItem>, CallError> {
         self.catch_up().await?;
         let mut lasting = tables::differences(self.members).await?;
@@ -104,42 +125,25 @@ impl CallComparison<'_, '_> {
         let hashes_differ = hashes.is_some();
         self.verdict.differences.extend(hashes);
 
-        // Members with equal hashes have the same keys, so one of them can stand for all.
-        let first_hashed = self.is_hashed.iter().position(|is_hashed| *is_hashed);
-        let mut is_read = Vec::new();
-        for (position, is_hashed) in self.is_hashed.iter().enumerate() {
-            is_read.push(hashes_differ || !is_hashed || Some(position) == first_hashed);
-        }
-        if is_read.iter().filter(|is_read| **is_read).count() < 2 {
-            return Ok(());
-        }
-
-        let first_read = self.fastest_reader(&is_read).await;
-        let mut pages = KeyPages::new(is_read, first_read);
-        let keys = self.first_differing_keys(&mut pages).await?;
-        if hashes_differ && keys.is_empty() {
+        let known_differences = self.verdict.differences.len();
+        self.compare_current_keys().await?;
+        if hashes_differ && self.verdict.differences.len() == known_differences {
             let note = "the current keys are the same, so the members differ in their history, or \
                         in the row of --bump-revision";
             self.verdict.notes.push(note.to_owned());
         }
-        if !pages.is_finished() {
-            let note = "the search for differing keys stopped early, so later keys may differ too";
-            self.verdict.notes.push(note.to_owned());
-        }
-        self.verdict.differences.extend(keys);
         Ok(())
     }
 
-    /// The position of a member that is read, and that runs stele if there is such a one.
-    async fn fastest_reader(&self, is_read: &[bool]) -> usize {
-        let read = Vec::from_iter((0..is_read.len()).filter(|position| is_read[*position]));
-        for position in &read {
-            let page = self.members[*position].metrics().await;
+    /// The position of a member that runs stele, if there is one.
+    async fn fastest_reader(&self) -> usize {
+        for (position, member) in self.members.iter().enumerate() {
+            let page = member.metrics().await;
             if page.is_some_and(|page| page.after("stele_").is_some()) {
-                return *position;
+                return position;
             }
         }
-        read[0]
+        0
     }
 
     /// Compares the voters' HashKV at a revision that all have.
@@ -152,7 +156,6 @@ impl CallComparison<'_, '_> {
                 Err(error) if error.kind == CallErrorKind::Lagging => continue,
                 Err(error) => return Err(error),
             };
-            self.is_hashed = answers.iter().map(Option::is_some).collect();
 
             // Only hashes of the same two revisions are comparable (MNT-22).
             let compacted = differing(&answers, "compacted revision", |hash| hash.compact_revision);
@@ -191,32 +194,44 @@ impl CallComparison<'_, '_> {
         }
     }
 
-    /// Reads pages until one has differences. Each page may be read at another revision, so a
-    /// compaction does not undo the work.
-    async fn first_differing_keys(
-        &mut self,
-        pages: &mut KeyPages,
-    ) -> Result<Vec<DifferingItem>, CallError> {
+    /// Reads pages until more keys differ than are shown. Each page may be read at another revision,
+    /// so a compaction does not undo the work.
+    async fn compare_current_keys(&mut self) -> Result<(), CallError> {
+        if self.members.len() < 2 {
+            return Ok(());
+        }
+        let mut pages = KeyPages::new(self.fastest_reader().await);
+        let mut differing_keys = 0;
         let mut revision = self.catch_up().await?;
         let mut renewed_at = Instant::now();
         let mut failures = 0;
         while !pages.is_finished() {
+            if differing_keys > MAX_SHOWN {
+                let note =
+                    "the search for differing keys stopped early, so later keys may differ too";
+                self.verdict.notes.push(note.to_owned());
+                break;
+            }
             if failures > 0 || renewed_at.elapsed().as_secs() >= RENEWAL_SECONDS {
                 revision = self.catch_up().await?;
                 renewed_at = Instant::now();
             }
 
             match pages.compare_next(self.members, revision).await {
-                Ok(keys) if keys.is_empty() => failures = 0,
+                Ok(keys) => {
+                    failures = 0;
+                    differing_keys += keys.len();
+                    self.verdict.differences.extend(keys);
+                }
                 Err(error) if error.kind == CallErrorKind::Lagging && failures < MAX_ROUNDS => {
                     failures += 1;
                 }
-                outcome => return outcome,
+                Err(error) => return Err(error),
             }
             self.progress
                 .show(pages.done_part(), || "of the keys are compared".to_owned());
         }
-        Ok(Vec::new())
+        Ok(())
     }
 
     /// Logs in again, because the last step may have outlasted the token. Then waits until every member

@@ -15,7 +15,7 @@ use prost::Message as _;
 use crate::cli::client::error::CallError;
 use crate::cli::client::member::FoundMember;
 use crate::cli::print::printable;
-use crate::formats::snapshot::{DifferingItem, NOT_COMPARED, difference};
+use crate::formats::snapshot::{DifferingItem, difference};
 use crate::proto::client::etcdserverpb::kv_client::KvClient;
 use crate::proto::client::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::proto::client::mvccpb::KeyValue;
@@ -32,8 +32,6 @@ const MAX_PAGE_KEYS: usize = 500;
 const FIRST_PAGE_KEYS: usize = 8;
 
 pub(super) struct KeyPages {
-    /// For each member, whether its keys are read.
-    is_read: Vec<bool>,
     /// The position of the member whose page is read first.
     first_read: usize,
     /// The first key that has not been compared. `None` at the end.
@@ -45,9 +43,8 @@ pub(super) struct KeyPages {
 }
 
 impl KeyPages {
-    pub(super) fn new(is_read: Vec<bool>, first_read: usize) -> KeyPages {
+    pub(super) fn new(first_read: usize) -> KeyPages {
         KeyPages {
-            is_read,
             first_read,
             start: Some("\0".into()),
             page_keys: FIRST_PAGE_KEYS,
@@ -87,42 +84,37 @@ impl KeyPages {
             request.range_end = successor(&last.key).into();
         }
 
-        let reading = members.iter().enumerate().map(async |(position, member)| {
-            if !self.is_read[position] || position == self.first_read {
-                return Ok(None);
-            }
-            read_page(member, &request).await.map(Some)
-        });
+        let mut others = Vec::from_iter(members);
+        others.remove(self.first_read);
+        let reading = others.iter().map(|member| read_page(member, &request));
         let mut pages = try_join_all(reading).await?;
-        pages[self.first_read] = Some(first_page);
+        pages.insert(self.first_read, first_page);
         Ok(self.advance(&pages))
     }
 
-    /// Compares one page of each member that is read, and moves past the compared keys.
-    fn advance(&mut self, pages: &[Option<RangeResponse>]) -> Vec<DifferingItem> {
-        let read = || pages.iter().flatten();
-        let cut_pages = read().filter(|page| page.more);
+    /// Compares one page of each member, and moves past the compared keys.
+    fn advance(&mut self, pages: &[RangeResponse]) -> Vec<DifferingItem> {
+        let cut_pages = pages.iter().filter(|page| page.more);
         let last_keys = cut_pages.filter_map(|page| page.kvs.last());
         let last_key = last_keys.map(|pair| &pair.key).min();
 
         let mut by_key = BTreeMap::<&Bytes, Vec<Option<String>>>::new();
-        let missing = |page: &Option<_>| page.is_none().then(|| NOT_COMPARED.to_owned());
-        let all_missing = Vec::from_iter(pages.iter().map(missing));
         for (position, page) in pages.iter().enumerate() {
-            for pair in page.iter().flat_map(|page| &page.kvs) {
+            for pair in &page.kvs {
                 if last_key.is_none_or(|last_key| pair.key <= last_key) {
                     let values = by_key.entry(&pair.key);
-                    values.or_insert_with(|| all_missing.clone())[position] = Some(describe(pair));
+                    values.or_insert_with(|| vec![None; pages.len()])[position] =
+                        Some(describe(pair));
                 }
             }
         }
 
-        let left_keys = read().map(|page| page.count.unsigned_abs()).max();
+        let left_keys = pages.iter().map(|page| page.count.unsigned_abs()).max();
         self.total_keys = self.done_keys + left_keys.unwrap_or_default();
         self.done_keys += by_key.len() as u64;
         self.start = last_key.map(|key| successor(key).into());
 
-        let page_bytes = read().map(RangeResponse::encoded_len).max();
+        let page_bytes = pages.iter().map(RangeResponse::encoded_len).max();
         let fitting_keys = self.page_keys * PAGE_BYTES / page_bytes.unwrap_or_default().max(1);
         self.page_keys = fitting_keys.clamp(1, MAX_PAGE_KEYS.min(2 * self.page_keys));
 
@@ -165,7 +157,7 @@ mod tests {
     /// of the largest page in keys.
     fn compare(stores: &[Vec<u32>], value_bytes: usize) -> (Vec<String>, usize) {
         let value = Bytes::from(vec![7; value_bytes]);
-        let mut pages = KeyPages::new(vec![true; stores.len()], 0);
+        let mut pages = KeyPages::new(0);
         let (mut items, mut most_keys) = (Vec::new(), 0);
         while let Some(start) = pages.start.clone() {
             let page_of = |store: &Vec<u32>| {
@@ -177,12 +169,12 @@ mod tests {
                 let mut kvs = Vec::from_iter(pairs.filter(|pair| pair.key >= start));
                 let count = kvs.len();
                 kvs.truncate(pages.page_keys);
-                Some(RangeResponse {
+                RangeResponse {
                     more: kvs.len() < count,
                     count: count as i64,
                     kvs,
                     header: None,
-                })
+                }
             };
             let read = Vec::from_iter(stores.iter().map(page_of));
             most_keys = most_keys.max(pages.page_keys);

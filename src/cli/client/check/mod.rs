@@ -1,7 +1,7 @@
 //! `check cluster`: compares the replicated data of all members, whether they run stele or etcd.
 //!
 //! ```text
-//! find each member ──> small stores ──> snapshots: compares everything
+//! find each member ──> small stores ──> snapshots, and calls for the current keys: compares everything
 //!                 └──> large stores ──> calls: stores nothing, and says what it did not compare
 //! ```
 //!
@@ -43,8 +43,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(in crate::cli) enum CheckTool {
     /// Compares the keys, leases, users, alarms and member lists of all members
     ///
-    /// Downloads a snapshot from each member into TMPDIR. For a large store, or if TMPDIR lacks
-    /// room, it stores nothing: it compares hashes and lists, and says what it did not compare.
+    /// Reads the current keys of each member, and names those that differ. It also downloads a
+    /// snapshot from each member into TMPDIR. For a large store, or if TMPDIR lacks room, it stores
+    /// nothing: it compares hashes and lists, and says what it did not compare.
     /// Exits with 1 if the members differ, or if one cannot dial another.
     Cluster(ClientOptions),
     /// Checks whether a running cluster of etcd can move to stele; changes nothing
@@ -94,8 +95,10 @@ async fn check(
     let mut members = try_join_all(finding).await?;
 
     let verdict = match snapshots::compare(&members).await {
-        Ok(verdict) => verdict,
-        Err(NotCompared::NoRoom(reason)) => calls::compare(client, &mut members, &reason).await?,
+        Ok(verdict) => calls::compare_current_keys(client, &mut members, verdict).await?,
+        Err(NotCompared::NoRoom(reason)) => {
+            calls::compare_all(client, &mut members, &reason).await?
+        }
         Err(NotCompared::Failed(error)) => return Err(error),
     };
     let agreement = match verdict.report(&listed) {

@@ -5,7 +5,7 @@ use crate::formats::snapshot::DifferingItem;
 use crate::proto::client::etcdserverpb::Member;
 
 /// Limit on the differences that are printed.
-const MAX_SHOWN: usize = 20;
+pub(super) const MAX_SHOWN: usize = 20;
 
 #[derive(Default)]
 pub(super) struct ClusterVerdict {
