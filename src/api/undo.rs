@@ -3,10 +3,9 @@
 //! The caller finds the keys. This module writes them in transactions, each of which checks that
 //! its keys have not changed since the caller read them.
 //!
-//! A key with a lease often says that a client holds something, and that client does not learn of an
-//! undo. So an undo revives no lock or candidacy, and takes no key away from a lease that lives.
-
-use std::collections::HashMap;
+//! An undo leaves a key alone if it has a lease or had one. Such a key often says that a client holds
+//! something, and that client does not learn of the undo. Nothing tells a lock from other leased keys,
+//! or its release from a deletion by mistake.
 
 use bytes::Bytes;
 
@@ -26,8 +25,6 @@ pub(crate) trait UndoTarget {
     /// operation, in the same order.
     async fn txn(&mut self, request: TxnRequest) -> Result<bool, Self::Error>;
 
-    async fn has_lease(&mut self, id: i64) -> Result<bool, Self::Error>;
-
     /// Called once for each repair, as soon as its outcome is known.
     fn report(&mut self, _key: &[u8], _outcome: RepairOutcome) {}
 }
@@ -36,16 +33,10 @@ pub(crate) trait UndoTarget {
 pub(crate) enum RepairOutcome {
     Put,
     Deleted,
-    /// Skipped, because the key's old lease has ended. Restored without a lease, the key would
-    /// never expire.
-    LeaseEnded,
+    /// Skipped, because the key has a lease or had one.
+    Leased,
     /// Skipped, because another client has changed the key since the caller read it.
     ChangedMeanwhile,
-    /// Skipped, because the key was a place in the queue of a lock or an election. Nobody would
-    /// release it again.
-    Contender,
-    /// Skipped, because the key would be deleted, or move to another lease, while its lease lives.
-    LeaseLives,
     /// Skipped, because the key was created later, and the user has not asked for deletions.
     CreatedLater,
 }
@@ -55,10 +46,8 @@ pub(crate) enum RepairOutcome {
 pub(crate) struct UndoTotals {
     pub(crate) put: u64,
     pub(crate) deleted: u64,
-    pub(crate) lease_ended: u64,
+    pub(crate) leased: u64,
     pub(crate) changed_meanwhile: u64,
-    pub(crate) contenders: u64,
-    pub(crate) lease_lives: u64,
     pub(crate) created_later: u64,
 }
 
@@ -77,16 +66,13 @@ impl Repair {
     /// Returns `None` if both states of the key have the same value and lease.
     pub(crate) fn between(old: Option<&KeyValue>, new: Option<&KeyValue>) -> Option<Repair> {
         let mut repair = Repair::unguarded(old, new)?;
-        let lease = new.map_or(0, |kv| kv.lease);
-        if old.is_some_and(is_contender) {
-            repair.skip = Some(RepairOutcome::Contender);
-        } else if lease != 0 && old.is_none_or(|old| old.lease != 0 && old.lease != lease) {
-            repair.skip = Some(RepairOutcome::LeaseLives);
+        if old.into_iter().chain(new).any(|kv| kv.lease != 0) {
+            repair.skip = Some(RepairOutcome::Leased);
         }
         Some(repair)
     }
 
-    /// Like [`Repair::between`], but also resets locks and leased keys. `stele reset` needs that,
+    /// Like [`Repair::between`], but also resets leased keys. `stele reset` needs that,
     /// because it gives a test the whole earlier state, with its leases.
     pub(crate) fn unguarded(old: Option<&KeyValue>, new: Option<&KeyValue>) -> Option<Repair> {
         let content = |kv: &KeyValue| (kv.value.clone(), kv.lease);
@@ -132,23 +118,12 @@ impl Repair {
     }
 }
 
-/// Whether the key is `name/<its lease>`, as a lock or an election writes it. etcd's own clients and
-/// services write the id like Go's `%x`, and some other clients in decimal.
-fn is_contender(kv: &KeyValue) -> bool {
-    let sign = if kv.lease < 0 { "-" } else { "" };
-    let hex = format!("/{sign}{:x}", kv.lease.unsigned_abs());
-    let decimal = format!("/{}", kv.lease);
-    kv.lease != 0 && (kv.key.ends_with(hex.as_bytes()) || kv.key.ends_with(decimal.as_bytes()))
-}
-
 /// Collects repairs and applies them in batches.
 pub(crate) struct Undo<T> {
     target: T,
     max_txn_ops: usize,
     /// The size limit of a transaction. A repair that exceeds it gets a transaction of its own.
     max_txn_bytes: usize,
-    /// Caches which leases exist.
-    leases: HashMap<i64, bool>,
     batch: Vec<Repair>,
     totals: UndoTotals,
 }
@@ -159,8 +134,6 @@ impl<T: UndoTarget> Undo<T> {
             target,
             max_txn_ops,
             max_txn_bytes,
-            // 0 means "no lease".
-            leases: HashMap::from([(0, true)]),
             batch: Vec::new(),
             totals: UndoTotals::default(),
         }
@@ -169,12 +142,6 @@ impl<T: UndoTarget> Undo<T> {
     pub(crate) async fn push(&mut self, repair: Repair) -> Result<(), T::Error> {
         if let Some(reason) = repair.skip {
             self.count(&repair.key, reason);
-            return Ok(());
-        }
-        if let Some((_, lease)) = repair.old
-            && !self.has_lease(lease).await?
-        {
-            self.count(&repair.key, RepairOutcome::LeaseEnded);
             return Ok(());
         }
         let bytes: usize = self.batch.iter().map(Repair::request_bytes).sum();
@@ -191,15 +158,6 @@ impl<T: UndoTarget> Undo<T> {
     pub(crate) async fn finish(mut self) -> Result<UndoTotals, T::Error> {
         self.flush().await?;
         Ok(self.totals)
-    }
-
-    async fn has_lease(&mut self, id: i64) -> Result<bool, T::Error> {
-        if let Some(&exists) = self.leases.get(&id) {
-            return Ok(exists);
-        }
-        let exists = self.target.has_lease(id).await?;
-        self.leases.insert(id, exists);
-        Ok(exists)
     }
 
     /// Applies the batch in one transaction. After a conflict, retries each key separately.
@@ -231,10 +189,8 @@ impl<T: UndoTarget> Undo<T> {
         match outcome {
             RepairOutcome::Put => self.totals.put += 1,
             RepairOutcome::Deleted => self.totals.deleted += 1,
-            RepairOutcome::LeaseEnded => self.totals.lease_ended += 1,
+            RepairOutcome::Leased => self.totals.leased += 1,
             RepairOutcome::ChangedMeanwhile => self.totals.changed_meanwhile += 1,
-            RepairOutcome::Contender => self.totals.contenders += 1,
-            RepairOutcome::LeaseLives => self.totals.lease_lives += 1,
             RepairOutcome::CreatedLater => self.totals.created_later += 1,
         }
         self.target.report(key, outcome);
@@ -252,40 +208,6 @@ mod tests {
         async fn txn(&mut self, request: TxnRequest) -> Result<bool, ()> {
             self.push(request.success.len());
             Ok(true)
-        }
-
-        async fn has_lease(&mut self, _: i64) -> Result<bool, ()> {
-            Ok(true)
-        }
-    }
-
-    #[test]
-    fn locks_and_the_keys_of_live_leases_are_skipped() {
-        use RepairOutcome::{Contender, LeaseLives};
-        // The key, its old lease, its current lease, and the reason. `None` is a missing key.
-        for (key, old, new, expected) in [
-            ("lock/1f", Some(31), None, Some(Contender)),
-            ("lock/31", Some(31), None, Some(Contender)),
-            ("lock/-1f", Some(-31), None, Some(Contender)),
-            ("election/1f", Some(31), Some(31), Some(Contender)),
-            ("lock/1f", None, Some(31), Some(LeaseLives)),
-            ("leader", Some(31), Some(32), Some(LeaseLives)),
-            ("service/a1f", Some(31), None, None),
-            ("service/a", Some(31), Some(31), None),
-            ("settings/0", Some(0), None, None),
-            ("settings/0", Some(0), Some(31), None),
-            ("settings/0", None, Some(0), None),
-        ] {
-            let state = |lease, value: &'static str| KeyValue {
-                key: key.into(),
-                value: value.into(),
-                lease,
-                ..KeyValue::default()
-            };
-            let old = old.map(|lease| state(lease, "old"));
-            let new = new.map(|lease| state(lease, "new"));
-            let repair = Repair::between(old.as_ref(), new.as_ref()).unwrap();
-            assert_eq!(repair.skip, expected, "{old:?} {new:?}");
         }
     }
 

@@ -21,20 +21,16 @@ use crate::tools::{Tool, run};
 async fn a_prefix_is_restored() {
     let server = Server::start(Settings::new(Program::Stele)).await;
     let client = server.client();
-    client.grant(7, 1000).await;
     // More keys than fit in one page or one transaction.
-    let many = (0..450).map(|number| (format!("many/{number}"), 0));
-    let others = [("fruit/apple", 0), ("many/with a lease", 7)];
-    let others = others.map(|(key, lease)| (key.to_owned(), lease));
-    for (key, lease) in many.chain(others) {
-        let put = put_request(&key.into(), &"old".into(), lease);
-        client.call(put).await.expect("a put");
+    for number in 0..450 {
+        client.put(format!("many/{number}"), "old").await;
     }
+    client.put("fruit/apple", "old").await;
     let (revision, before) = read_back::everything(&client, 0).await.expect("all keys");
 
     client.delete("many/1", "many/2").await;
     client.delete("fruit/", "fruit0").await;
-    for key in ["many/3", "many/new", "many/with a lease"] {
+    for key in ["many/3", "many/new"] {
         client.put(key, "new").await;
     }
     let endpoint = format!("--endpoints={}", server.url());
@@ -47,13 +43,13 @@ async fn a_prefix_is_restored() {
     let (last, _) = read_back::everything(&client, 0).await.expect("all keys");
     assert_eq!(
         restore("many/", &["--dry-run", "--delete-later-keys"]),
-        "113 would be put back, 1 would be deleted"
+        "112 would be put back, 1 would be deleted"
     );
     let (revision, _) = read_back::everything(&client, 0).await.expect("all keys");
     assert_eq!(revision, last, "a dry run changes nothing");
     assert_eq!(
         restore("many/", &[]),
-        "113 put back, 0 deleted, 1 skipped as they were created later"
+        "112 put back, 0 deleted, 1 skipped as they were created later"
     );
     assert_eq!(client.must(get_request("many/new")).await.count, 1);
     assert_eq!(
@@ -116,8 +112,9 @@ async fn a_key_that_was_changed_meanwhile_is_left_alone() {
     assert!(told.ends_with("1 put back, 0 deleted\n"), "{told}");
 }
 
-/// Ann releases a lock, and Bob takes it. Meanwhile a setting is deleted by mistake. Both leases
-/// live on. Returns the revisions before and after all that.
+/// Ann releases a lock, and Bob takes it. Ann also resigns as the leader, whose key has a fixed name,
+/// as in Patroni. Meanwhile a setting is deleted by mistake. Both leases live on. Returns the revisions
+/// before and after all that.
 async fn hand_over_a_lock(client: &Client) -> (i64, i64) {
     const ANN: i64 = 0xa;
     const BOB: i64 = 0xb;
@@ -130,6 +127,7 @@ async fn hand_over_a_lock(client: &Client) -> (i64, i64) {
     client.grant(ANN, 1000).await;
     client.grant(BOB, 1000).await;
     put("app/lock/a", ANN).await;
+    put("app/leader", ANN).await;
     let before = put("app/setting", 0).await;
 
     client.delete("app/", "app0").await;
@@ -174,8 +172,8 @@ async fn no_option_revives_a_released_lock_or_deletes_a_held_one() {
         ["app/lock/b", "app/setting", "app/worker"]
     );
     for line in [
-        "skip app/lock/a: it was a lock or a candidacy\n",
-        "skip app/lock/b: a live lease holds it\n",
+        "skip app/lock/a: it has or had a lease\n",
+        "skip app/lock/b: it has or had a lease\n",
     ] {
         assert!(told.contains(line), "{told}");
     }
@@ -192,10 +190,7 @@ async fn the_consoles_undo_leaves_locks_alone() {
         keys(&client).await,
         ["app/lock/b", "app/setting", "app/worker"]
     );
-    assert_eq!(
-        counts,
-        json!({"put": "1", "contenders": "1", "lease_lives": "2"})
-    );
+    assert_eq!(counts, json!({"put": "1", "leased": "4"}));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -21,8 +21,7 @@ use crate::cli::print;
 use crate::cli::print::printable;
 use crate::formats::snapshot::SnapshotFile;
 use crate::proto::client::etcdserverpb::kv_client::KvClient;
-use crate::proto::client::etcdserverpb::lease_client::LeaseClient;
-use crate::proto::client::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest, TxnRequest};
+use crate::proto::client::etcdserverpb::{RangeRequest, TxnRequest};
 use crate::proto::etcdserverpb as server;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::mvccpb::KeyValue;
@@ -92,11 +91,10 @@ impl RestoreRangeOptions {
         prefix: Bytes,
         mut then: Pages,
     ) -> Result<UndoTotals, CallError> {
-        let mut kv = kv_client(link.clone());
+        let mut kv = kv_client(link);
         let target = RemoteTarget {
             options: self,
             kv: kv.clone(),
-            leases: LeaseClient::new(link),
         };
         let mut undo = Undo::new(target, TXN_OPS, TXN_BYTES);
         let mut now = Pages::new(prefix, 0);
@@ -128,9 +126,7 @@ impl RestoreRangeOptions {
         let mut text = format!("{put} {done}put back, {deleted} {done}deleted");
         for (count, reason) in [
             (totals.created_later, "they were created later"),
-            (totals.contenders, "they were locks or candidacies"),
-            (totals.lease_lives, "a live lease holds them"),
-            (totals.lease_ended, "their lease has ended"),
+            (totals.leased, "they have or had a lease"),
             (totals.changed_meanwhile, "somebody changed them"),
         ] {
             if count > 0 {
@@ -178,7 +174,6 @@ fn keys_in_file(
 struct RemoteTarget<'a> {
     options: &'a RestoreRangeOptions,
     kv: KvClient<Link>,
-    leases: LeaseClient<Link>,
 }
 
 impl UndoTarget for RemoteTarget<'_> {
@@ -208,21 +203,13 @@ impl UndoTarget for RemoteTarget<'_> {
         Ok(response?.into_inner().succeeded)
     }
 
-    async fn has_lease(&mut self, id: i64) -> Result<bool, CallError> {
-        let request = LeaseTimeToLiveRequest { id, keys: false };
-        let response = self.leases.lease_time_to_live(request).await;
-        Ok(response?.into_inner().ttl >= 0)
-    }
-
     /// Prints each key's outcome immediately, because the connection may break partway through.
     fn report(&mut self, key: &[u8], outcome: RepairOutcome) {
         let (action, reason) = match outcome {
             RepairOutcome::Put => ("put", ""),
             RepairOutcome::Deleted => ("delete", ""),
-            RepairOutcome::LeaseEnded => ("skip", ": its lease has ended"),
+            RepairOutcome::Leased => ("skip", ": it has or had a lease"),
             RepairOutcome::ChangedMeanwhile => ("skip", ": it was changed meanwhile"),
-            RepairOutcome::Contender => ("skip", ": it was a lock or a candidacy"),
-            RepairOutcome::LeaseLives => ("skip", ": a live lease holds it"),
             RepairOutcome::CreatedLater => ("skip", ": it was created later"),
         };
         print(&format!("{action} {}{reason}\n", printable(key)));

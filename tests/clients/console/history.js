@@ -48,7 +48,7 @@ scenario("the list has the changes of the prefix, newest first", {}, async ({ ta
   await tab.checkAccessibility();
 });
 
-inBothSetups("a deleted prefix is restored, except for newer keys and ended leases", {}, async ({ tab, server }) => {
+inBothSetups("a deleted prefix is restored, except for newer keys and leased keys", {}, async ({ tab, server }) => {
   await server.fill(1100, (number) => [`/a/${number}`, `value ${number}`]);
   await server.call("lease/grant", { ID: 7, TTL: 1000 });
   const revision = await server.put("/a/leased", "x", 7);
@@ -64,7 +64,7 @@ inBothSetups("a deleted prefix is restored, except for newer keys and ended leas
   await tab.use(`Undo revision ${revision + 1}`);
   await tab.sees("puts back 1,101 keys and deletes 1 key created", "dialog");
   await tab.use("Undo");
-  await tab.sees("Restored: 1,099 put back, 1 deleted, 1 skipped (lease ended), 1 skipped (changed again).");
+  await tab.sees("Restored: 1,099 put back, 1 deleted, 1 skipped (leased), 1 skipped (changed again).");
   const values = await Promise.all(["/a/999", "/a/5", "/a/leased", "/created"].map((key) => server.get(key)));
   assert.deepEqual(
     values.map((kv) => kv && atob(kv.value)),

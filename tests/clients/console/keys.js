@@ -96,14 +96,14 @@ inBothSetups("no write overwrites a change unseen", {}, async ({ tab, server }) 
   await tab.sees("back", "pre");
 
   await tab.use("Delete");
-  await tab.sees("You can restore it", "dialog");
+  await tab.sees("you can restore a deleted key", "dialog");
   await server.put("free", "again");
   await tab.use("Delete");
   await tab.sees("Not deleted");
   await tab.use("Cancel");
   await tab.sees("again", "pre");
   await tab.use("Delete");
-  await tab.sees("You can restore it", "dialog");
+  await tab.sees("you can restore a deleted key", "dialog");
   await tab.use("Delete");
   await tab.sees("This key does not exist.");
 });
@@ -174,7 +174,7 @@ scenario("a value that is not text has no editor, but can be put back", {}, asyn
     await tab.sees("This value is not text");
     assert.equal(await page.getByRole("button", { name: "Edit" }).count(), 0);
     await tab.use("Delete");
-    await tab.sees("You can restore it", "dialog");
+    await tab.sees("you can restore a deleted key", "dialog");
     await tab.use("Delete");
     await tab.sees("This key does not exist.");
     await tab.expand(`Revision ${revision}`);

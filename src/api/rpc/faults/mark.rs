@@ -93,7 +93,7 @@ impl Marker {
         let totals = LocalUndo { kv, caller }
             .run(marked.repairs(&current))
             .await?;
-        let is_disturbed = totals.changed_meanwhile + totals.lease_ended > 0;
+        let is_disturbed = totals.changed_meanwhile + totals.leased > 0;
         status::refuse_if(is_disturbed, status::RESET_DISTURBED)?;
         Ok(ResetResponse {
             keys_put: totals.put,

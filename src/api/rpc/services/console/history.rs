@@ -78,10 +78,8 @@ impl ConsoleService {
         Ok(RestoreResponse {
             put: totals.put,
             deleted: totals.deleted,
-            lease_ended: totals.lease_ended,
+            leased: totals.leased,
             changed_meanwhile: totals.changed_meanwhile,
-            contenders: totals.contenders,
-            lease_lives: totals.lease_lives,
             next,
         })
     }

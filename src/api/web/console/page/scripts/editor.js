@@ -53,7 +53,7 @@ export async function editKey(version, seen, onChange) {
 /** @param {KeyValue} seen @param {OnChange} onChange */
 export async function deleteKey(seen, onChange) {
   const key = atob(seen.key);
-  await ask(`Delete ${label(key)}?`, "Delete", [undoNote("it")], async () => {
+  await ask(`Delete ${label(key)}?`, "Delete", [undoNote()], async () => {
     if (await writeIfUnchanged(key, seen, { request_delete_range: { key: seen.key } })) return;
     throw new Error("Not deleted: somebody has changed this key. Cancel to see the change.");
   });
@@ -64,7 +64,7 @@ export async function deleteKey(seen, onChange) {
 export async function deletePrefix(prefix, onDeleted) {
   const { header, usage = {} } = await call("Space.Usage", { prefix: btoa(prefix) });
   const range = prefixRange(prefix);
-  const warning = [note(`This deletes ${plural(usage.keys, "key")}.`), undoNote("them")];
+  const warning = [note(`This deletes ${plural(usage.keys, "key")}.`), undoNote()];
   await ask(`Delete all keys below ${label(prefix)}?`, "Delete", warning, async () => {
     const compare = [{ ...range, target: "MOD", result: "LESS", mod_revision: `${BigInt(header.revision) + 1n}` }];
     if ((await call("KV.Txn", { compare, success: [{ request_delete_range: range }] })).succeeded) return;
@@ -73,8 +73,7 @@ export async function deletePrefix(prefix, onDeleted) {
   await onDeleted();
 }
 
-/** @param {string} pronoun */
-const undoNote = (pronoun) => note(`You can restore ${pronoun} until the next compaction.`);
+const undoNote = () => note("Until the next compaction, you can restore a deleted key, unless it has a lease.");
 
 /** @param {Bytes} key @param {KeyValue | undefined} seen @param {object} operation */
 async function writeIfUnchanged(key, seen, operation) {

@@ -134,15 +134,13 @@ async function restore(comparison, status, signal) {
   const extent = await extentOf(comparison, signal).finally(() => status.replaceChildren());
   const warning = [
     el("p", {}, `${extent} created between revisions ${from} and ${to}.`),
-    note("A key is skipped if it has changed again or its lease has ended. Leaving this view stops the restore."),
-    note("Locks and candidacies are not put back, and no key is taken from a live lease."),
+    note("A key is skipped if it has changed again, or has or had a lease. Leaving this view stops the restore."),
   ];
   if (!(await ask(`${undoTitle(comparison)} for ${scope}?`, "Undo", warning))) return;
   const differences = requestFor(comparison);
-  let totals = [0, 0, 0, 0, 0, 0];
+  let totals = [0, 0, 0, 0];
   const report = (/** @type {string} */ state) => {
-    const reasons = ["lease ended", "changed again", "lock or candidacy", "live lease"];
-    const names = ["put back", "deleted", ...reasons.map((reason) => `skipped (${reason})`)];
+    const names = ["put back", "deleted", "skipped (leased)", "skipped (changed again)"];
     const counts = names.flatMap((name, index) => (totals[index] || !index ? `${count(totals[index])} ${name}` : []));
     status.textContent = `${state}: ${counts.join(", ")}.`;
   };
@@ -150,7 +148,7 @@ async function restore(comparison, status, signal) {
     while (differences.key) {
       report("Restoring");
       const page = await call("Console.Restore", { differences }, signal);
-      const done = [page.put, page.deleted, page.lease_ended, page.changed_meanwhile, page.contenders, page.lease_lives];
+      const done = [page.put, page.deleted, page.leased, page.changed_meanwhile];
       totals = totals.map((total, index) => total + Number(done[index] ?? 0));
       differences.key = page.next ?? "";
     }

@@ -77,15 +77,7 @@ type Responses = {
     total?: Int64;
   };
   "Console.Locks": { names?: Base64[]; is_incomplete?: true };
-  "Console.Restore": {
-    put?: Int64;
-    deleted?: Int64;
-    lease_ended?: Int64;
-    changed_meanwhile?: Int64;
-    contenders?: Int64;
-    lease_lives?: Int64;
-    next?: Base64;
-  };
+  "Console.Restore": { put?: Int64; deleted?: Int64; leased?: Int64; changed_meanwhile?: Int64; next?: Base64 };
   "Console.Search": { keys?: Base64[]; next?: Base64; searched_keys?: Int64 };
   "Console.Session": Session;
   "Console.SlowCalls": {
