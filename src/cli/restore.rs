@@ -138,7 +138,8 @@ impl RestoreOptions {
             (_, true) => return unfit(wants_dir, &format!("{path:?} is a file")),
             _ => SnapshotFile::open(path, !self.skip_hash_check)?,
         };
-        let bootstrap = apart_from_etcdutl(bootstrap, &file)?;
+        let has_default_bump = bump > 0 && self.bump_revision.is_none();
+        let bootstrap = apart_from_etcdutl(bootstrap, &file, has_default_bump)?;
         Self::create(&file, dir, bootstrap, bump)
     }
 
@@ -336,7 +337,7 @@ pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
     };
     let file = SnapshotFile::open(path, true)?;
     check_bump(&file, USUAL_BUMP)?;
-    let founding = founding(apart_from_etcdutl(bootstrap, &file)?, USUAL_BUMP);
+    let founding = founding(apart_from_etcdutl(bootstrap, &file, true)?, USUAL_BUMP);
     let restored = snapshot::restore(&file, &config.data_dir, &founding, |_| {})?;
     let snapshot::Restored { revision, keys } = restored;
     info!(file = %path.display(), keys, revision, "restored a snapshot");
@@ -365,10 +366,23 @@ fn check_bump(file: &SnapshotFile, bump: i64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// etcd's tool leaves a file's quotas out, so its member would accept writes that the others refuse.
-/// Another cluster id keeps that member out.
-fn apart_from_etcdutl(mut bootstrap: Bootstrap, file: &SnapshotFile) -> Result<Bootstrap, Failure> {
-    if bootstrap.members.len() > 1 && !snapshot::quotas(file)?.is_empty() {
+/// Changes the cluster id if etcdutl would restore another state with the same options. Its member has
+/// no history id, so only the cluster id can keep it out.
+fn apart_from_etcdutl(
+    mut bootstrap: Bootstrap,
+    file: &SnapshotFile,
+    has_default_bump: bool,
+) -> Result<Bootstrap, Failure> {
+    if bootstrap.members.len() == 1 {
+        return Ok(bootstrap);
+    }
+
+    // That member would give each write another revision. So would one that 0.7.0 has restored.
+    if has_default_bump {
+        bootstrap.identity.cluster_id ^= u64::from_be_bytes(*b"\0\0bumped");
+    }
+    // etcdutl leaves the quotas out, so its member would accept writes that the others refuse.
+    if !snapshot::quotas(file)?.is_empty() {
         bootstrap.identity.cluster_id ^= u64::from_be_bytes(*b"\0\0quotas");
     }
     Ok(bootstrap)

@@ -90,6 +90,34 @@ async fn a_bump_needs_mark_compacted_only_under_the_name_etcdutl() {
     }
 }
 
+/// etcdutl makes no bump by default, and its member has no history id that would keep it out.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_same_options_give_etcdutls_cluster_id_only_with_etcdutls_revision() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    save(Tool::Stele, &server, &dir.path().join("db"));
+    for name in ["stele", "etcdutl"] {
+        std::os::unix::fs::symlink(Program::Stele.path(), dir.path().join(name)).unwrap();
+    }
+    let cluster_id = |name: &str, options: &str| {
+        let data_dir = tempfile::tempdir().unwrap();
+        let mut command = Command::new(dir.path().join(name));
+        command
+            .args(["snapshot", "restore", "db"])
+            .current_dir(&dir);
+        command.arg("--initial-cluster=default=http://localhost:2380,b=http://localhost:1");
+        command.arg("--data-dir").arg(data_dir.path());
+        command.args(options.split_whitespace());
+        let said = String::from_utf8(command.output().unwrap().stderr).unwrap();
+        said.split_once(" to cluster ").expect(&said).1.to_owned()
+    };
+
+    assert_ne!(cluster_id("stele", ""), cluster_id("etcdutl", ""));
+    for options in ["--bump-revision=0", "--bump-revision=7 --mark-compacted"] {
+        assert_eq!(cluster_id("stele", options), cluster_id("etcdutl", ""));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd and its tools: make compat"]
 async fn both_tools_bump_alike() {
