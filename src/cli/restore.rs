@@ -209,6 +209,7 @@ impl RestoreOptions {
         // The other members may already run and archive. Their line must not stop the last one.
         let id = bootstrap.identity.cluster_id;
         let mut earlier = Vec::from_iter(&catalog.lines);
+        let mut is_bump_chosen = self.bump_revision.is_some();
         if !is_alone && bump > 0 && earlier.iter().any(|line| line.cluster_id() == id) {
             eprintln!("cluster {id:x} has run before; checking whether it still runs");
             if has_writer(catalog, id).await? {
@@ -217,6 +218,7 @@ impl RestoreOptions {
                      and restore all members with a new --initial-cluster-token"
                 );
                 earlier.retain(|line| line.cluster_id() != id);
+                is_bump_chosen = true;
             } else {
                 eprintln!("it has stopped; if it lacks only this member, start the others first");
             }
@@ -238,7 +240,8 @@ impl RestoreOptions {
             "{problem}; to serve them, restore every member with --bump-revision {} --mark-compacted",
             seen.advised_bump(file.revision())
         );
-        if bump > 0 && revision <= seen.archived {
+        // An operator may know that the lost cluster wrote less than it could have. The default does not.
+        if bump > 0 && (revision <= seen.archived || !is_bump_chosen) {
             return Err(Failure::new(EXIT_ERROR, text));
         }
         eprintln!("Warning: {text}");

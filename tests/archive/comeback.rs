@@ -298,6 +298,30 @@ async fn no_restore_silently_ends_below_a_revision_of_any_line() {
     assert!(printed.contains("raising it to 70"), "{printed}");
 }
 
+/// The archive ends just below a billion, and the cluster may have gone on without it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn several_members_get_a_bump_that_may_be_too_low_only_on_request() {
+    let place = Place::directory();
+    let mut server = Server::start(place.settings()).await;
+    place.wait_for(server.client().put("key", "").await).await;
+    server.stop().await;
+    let restore = |options: &str| {
+        let line = format!("snapshot restore archive --revision=2 {options}");
+        place.stele(&Vec::from_iter(line.split(' ')))
+    };
+    server.wipe().unwrap();
+    let dir = server.data_dir().display().to_string();
+    restore(&format!("--bump-revision=999999990 --data-dir={dir}")).unwrap();
+    server.restart().await;
+    place.wait_for(server.client().put("key", "").await).await;
+    server.stop().await;
+
+    let two = "--initial-cluster=default=http://localhost:2380,b=http://localhost:1";
+    let refusal = restore(two).unwrap_err();
+    assert!(refusal.contains("--bump-revision 3000000000"), "{refusal}");
+    restore(&format!("{two} --bump-revision=1000000000")).unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_warns_of_options_that_would_prevent_its_comeback() {
     let assert_warns = async |option: &str, warning: &str| {
