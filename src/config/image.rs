@@ -20,14 +20,15 @@ pub(super) const SWITCH: &str = "STELE_IN_IMAGE";
 const VOLUME: &str = "/var/lib/etcd";
 
 /// Sets `--data-dir` if it has a default value and another default suits the container better.
+/// Returns the defaults that have data, or nothing if the user has chosen the directory.
 ///
 /// # Errors
-/// If the choice is ambiguous, or if a new store would be created while data may be hidden.
+/// If a new store would be created while data may be hidden.
 pub(super) fn place_data(
     values: &mut FlagValues,
     has_bitnami_default: bool,
     notices: &mut Vec<String>,
-) -> Result<(), ConfigError> {
+) -> Result<Vec<PathBuf>, ConfigError> {
     let table = fs::read("/proc/self/mountinfo").unwrap_or_else(|error| {
         notices.push(format!("cannot look for volumes in /proc: {error}"));
         Vec::new()
@@ -42,42 +43,40 @@ fn place_data_in(
     values: &mut FlagValues,
     has_bitnami_default: bool,
     notices: &mut Vec<String>,
-) -> Result<(), ConfigError> {
+) -> Result<Vec<PathBuf>, ConfigError> {
     // Without a working directory, opening the store reports the error.
     let absolute = |dir: PathBuf| std::path::absolute(working_dir.join(&dir)).unwrap_or(dir);
     let name = values.get(flags::NAME);
-    let [usual, earlier] = default_data_dirs(&name).map(absolute);
-    let of_etcd = if may_have_data(&earlier) {
-        earlier
-    } else {
-        usual.clone()
-    };
+    let [of_etcd, earlier] = default_data_dirs(&name).map(absolute);
     let given = path(values, flags::DATA_DIR);
     let default = match given.clone().map(absolute) {
         None => of_etcd.clone(),
         Some(dir) if has_bitnami_default && !values.is_from_file => dir,
         Some(dir) if dir.starts_with(VOLUME) && !has_data(&dir) => {
             given.map_or(Ok(()), |given| check_none_below_root(&given, &dir))?;
-            return mounts.check_none_hidden(&dir);
+            mounts.check_none_hidden(&dir)?;
+            return Ok(Vec::new());
         }
-        Some(_) => return Ok(()),
+        Some(_) => return Ok(Vec::new()),
     };
     let of_old_etcd = format!("/{name}.etcd").into();
     let mut others = vec![of_etcd.clone(), of_old_etcd, bitnami::DATA_DIR.into()];
-    // If NAME.stele has data, NAME.etcd is not among them yet, but may have the live data.
-    if usual != of_etcd && has_data(&usual) {
-        others.insert(1, usual);
+    // No new store is created there.
+    if has_data(&earlier) {
+        others.push(earlier);
     }
-    others.dedup();
     others.retain(|dir| *dir != default);
-    let chosen = choose(&default, &others, mounts, notices)?;
+    let chosen = choose(&default, &others, mounts, notices);
     if !has_data(chosen) && !mounts.is_in_volume(chosen) {
         mounts.check_none_hidden(&of_etcd)?;
     }
     if chosen != default {
         values.set(flags::DATA_DIR, &chosen.to_string_lossy());
     }
-    Ok(())
+
+    others.insert(0, default);
+    others.retain(|dir| has_data(dir));
+    Ok(others)
 }
 
 /// etcd's image ran in `/` up to 3.5.6, so a relative `--data-dir` led elsewhere than to `empty`.
@@ -102,37 +101,27 @@ fn choose<'a>(
     others: &'a [PathBuf],
     mounts: &Mounts,
     notices: &mut Vec<String>,
-) -> Result<&'a Path, ConfigError> {
-    let with_data = Vec::from_iter(others.iter().filter(|dir| has_data(dir)));
+) -> &'a Path {
     if has_data(default) {
-        let label = "other directories have data too, which only --data-dir can select";
-        super::note_list(notices, label, with_data.iter().map(|dir| dir.display()));
-        return Ok(default);
+        return default;
     }
     let mut writable = others.iter().filter(|dir| is_writable(dir));
     let in_volume = writable.clone().find(|dir| mounts.is_in_volume(dir));
-    let (other, reason) = match with_data[..] {
-        [first, second, ..] => {
-            return invalid(format!(
-                "both {} and {} contain a member's data; choose one with --data-dir",
-                first.display(),
-                second.display()
-            ));
-        }
-        [dir] => (Some(dir), "has no data"),
-        [] if mounts.is_in_volume(default) => return Ok(default),
-        [] if in_volume.is_some() || is_writable(default) => (in_volume, "is outside the volume"),
-        [] => (writable.next(), "cannot be written"),
+    let (other, reason) = match others.iter().find(|dir| has_data(dir)) {
+        Some(dir) => (Some(dir), "has no data"),
+        None if mounts.is_in_volume(default) => return default,
+        None if in_volume.is_some() || is_writable(default) => (in_volume, "is outside the volume"),
+        None => (writable.next(), "cannot be written"),
     };
     let Some(other) = other else {
-        return Ok(default);
+        return default;
     };
     notices.push(format!(
         "using the data directory {}, because the default {} {reason}; set --data-dir to choose",
         other.display(),
         default.display()
     ));
-    Ok(other)
+    other
 }
 
 /// An interrupted import may leave only folders such as `member.before-stele`.
@@ -213,21 +202,20 @@ mod tests {
     use super::*;
 
     /// The image runs in its volume.
-    fn place_with(flag: &str, mounts: &Mounts) -> Result<(), ConfigError> {
+    fn place_with(flag: &str, mounts: &Mounts) -> Result<Vec<PathBuf>, ConfigError> {
         let mut values = FlagValues::from_args([flag.to_owned()]).unwrap();
         place_data_in(mounts, VOLUME.as_ref(), &mut values, false, &mut Vec::new())
     }
 
     #[test]
-    fn data_counts_more_than_a_volume_and_the_default_wins_a_tie() {
+    fn data_counts_more_than_a_volume() {
         for (with_data, volumes, expected) in [
-            ("", "", Some("a")),
-            ("", "c", Some("c")),
-            ("", "a c", Some("a")),
-            ("b/member", "a c", Some("b")),
-            ("b/member.before-stele", "", Some("b")),
-            ("a/member b/member", "b", Some("a")),
-            ("b/member c/member", "", None),
+            ("", "", "a"),
+            ("", "c", "c"),
+            ("", "a c", "a"),
+            ("a/member", "b", "a"),
+            ("b/member", "a c", "b"),
+            ("b/member.before-stele", "", "b"),
         ] {
             let root = tempfile::tempdir().unwrap();
             let at = |name: &str| root.path().join(name);
@@ -239,26 +227,9 @@ mod tests {
                 has_anonymous_volume: false,
             };
             let [default, others @ ..] = ["a", "b", "c"].map(at);
-            let chosen = choose(&default, &others, &mounts, &mut Vec::new()).ok();
-            assert_eq!(
-                chosen,
-                expected.map(at).as_deref(),
-                "{with_data}; {volumes}"
-            );
+            let chosen = choose(&default, &others, &mounts, &mut Vec::new());
+            assert_eq!(chosen, at(expected), "{with_data}; {volumes}");
         }
-    }
-
-    #[test]
-    fn beside_an_empty_bitnami_directory_two_default_directories_are_refused() {
-        let root = tempfile::tempdir().unwrap();
-        for dir in ["default.etcd/member", "default.stele/member"] {
-            fs::create_dir_all(root.path().join(dir)).unwrap();
-        }
-        let mut values = FlagValues::from_args(["--data-dir=bitnami".to_owned()]).unwrap();
-        let mounts = Mounts::default();
-        let placed = place_data_in(&mounts, root.path(), &mut values, true, &mut Vec::new());
-        let refusal = placed.unwrap_err().to_string();
-        assert!(refusal.contains("default.stele and "), "{refusal}");
     }
 
     #[test]

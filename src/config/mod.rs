@@ -24,6 +24,7 @@ pub(crate) mod tests;
 mod value;
 
 use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -75,8 +76,8 @@ const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Config {
     pub name: String,
     pub data_dir: PathBuf,
-    /// Whether no option names the data directory.
-    has_default_data_dir: bool,
+    /// The default directories that have data. Empty if an option names the data directory.
+    default_dirs_with_data: Vec<PathBuf>,
     /// Whether an import keeps etcd's files.
     pub keeps_etcd_files: bool,
     /// The raft log's directory, if it is outside the data directory.
@@ -206,10 +207,15 @@ pub fn read(
         }
         None => values.add_variables(variables, &mut notices)?,
     }
+    let mut with_data = Vec::new();
     if is_in_image {
-        image::place_data(&mut values, bitnami.has_default_data_dir, &mut notices)?;
+        with_data = image::place_data(&mut values, bitnami.has_default_data_dir, &mut notices)?;
+    } else if path(&values, flags::DATA_DIR).is_none() {
+        with_data.extend(default_data_dirs(&values.get(flags::NAME)));
+        with_data.retain(|dir| may_have_data(dir));
     }
     let mut config = Config::check(values, notices)?;
+    config.default_dirs_with_data = with_data;
     config.auth.root_password = bitnami.root_password;
     config.initial_snapshot = bitnami.initial_snapshot;
     let has_service = matches!(config.initial.discovery, Some(Discovery::Service(_)));
@@ -244,16 +250,18 @@ impl Config {
     /// Refuses to choose between two default directories with data, because either may be a trial
     /// restore. [`read`] leaves this check out, so that a running member's health check still passes.
     pub(crate) fn check_data_dir_is_unambiguous(&self) -> Result<(), ConfigError> {
-        let [etcds, earlier] = default_data_dirs(&self.name);
-        if self.has_default_data_dir && may_have_data(&etcds) && may_have_data(&earlier) {
-            return invalid(format!(
-                "both {} and {} contain a member's data; choose one with --data-dir, or move the \
-                 other away",
-                etcds.display(),
-                earlier.display()
-            ));
-        }
-        Ok(())
+        let [first, others @ ..] = &self.default_dirs_with_data[..] else {
+            return Ok(());
+        };
+        let Some(second) = others.iter().find(|dir| !is_same_dir(first, dir)) else {
+            return Ok(());
+        };
+        invalid(format!(
+            "both {} and {} contain a member's data; choose one with --data-dir, or move the other \
+             away",
+            first.display(),
+            second.display()
+        ))
     }
 
     fn check(mut values: FlagValues, mut notices: Vec<String>) -> Result<Config, ConfigError> {
@@ -276,7 +284,7 @@ impl Config {
         let initial = Initial::from_values(values)?;
         Ok(Config {
             data_dir,
-            has_default_data_dir: path(values, flags::DATA_DIR).is_none(),
+            default_dirs_with_data: Vec::new(),
             keeps_etcd_files: values.get(flags::STELE_KEEP_ETCD_FILES),
             wal_dir: path(values, flags::WAL_DIR),
             peer_local_address: options::initial::local_address(&features, &initial, &mut notices),
@@ -403,6 +411,14 @@ fn default_data_dirs(name: &str) -> [PathBuf; 2] {
         format!("{name}.etcd").into(),
         format!("{name}.stele").into(),
     ]
+}
+
+/// A link, or a volume that is mounted twice, gives one directory two paths.
+fn is_same_dir(first: &Path, second: &Path) -> bool {
+    match (first.metadata(), second.metadata()) {
+        (Ok(first), Ok(second)) => first.dev() == second.dev() && first.ino() == second.ino(),
+        _ => false,
+    }
 }
 
 /// Whether the member certainly belongs to a cluster already.

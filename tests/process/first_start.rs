@@ -63,6 +63,41 @@ async fn a_restore_has_etcdutls_default_directory_and_cannot_hide_the_data_there
 }
 
 #[tokio::test]
+async fn two_default_paths_may_lead_to_the_same_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut settings = Settings::new(Program::Stele).argument("--data-dir=");
+    settings.working_dir = Some(dir.path().to_owned());
+    let mut server = Server::start(settings).await;
+    server.stop().await;
+    std::os::unix::fs::symlink("test.etcd", dir.path().join("test.stele")).unwrap();
+    server.restart().await;
+}
+
+/// The live data is at `/NAME.etcd`, where etcd's image had it up to 3.5.6. A trial restore then fills
+/// the default in the working directory.
+#[tokio::test]
+async fn the_image_does_not_choose_between_two_default_directories_with_data() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("db"), snapshot().await).unwrap();
+    // With slashes in the name, `/NAME.etcd` is in this test's folder.
+    let name = format!("{}/live", dir.path().strip_prefix("/").unwrap().display());
+    for data_dir in [format!("/{name}.etcd"), format!("{name}.etcd")] {
+        let line = format!("stele snapshot restore db --data-dir {data_dir}");
+        assert_eq!(shell(dir.path(), &line).0, 0);
+    }
+
+    let mut settings = Settings::new(Program::Stele).variable("STELE_IN_IMAGE", "yes");
+    settings = settings.argument("--data-dir=");
+    settings = settings.argument(&format!("--name={name}"));
+    settings.working_dir = Some(dir.path().to_owned());
+    let mut server = Server::create(settings);
+    server.spawn();
+    assert!(!server.wait_for_exit().await.unwrap().success());
+    let log = server.log_tail();
+    assert!(log.contains(&format!("and /{name}.etcd contain")), "{log}");
+}
+
+#[tokio::test]
 async fn a_start_does_not_choose_between_two_default_directories_with_data() {
     let dir = tempfile::tempdir().unwrap();
     let mut settings = Settings::new(Program::Stele).argument("--data-dir=");
