@@ -23,6 +23,7 @@ use super::health::HealthOptions;
 use super::inspect::{self, InspectOptions};
 use super::print::Form;
 use super::restore::RestoreOptions;
+use super::signals::interrupt;
 use super::snapshot_path::SnapshotPath;
 use super::{arguments, pages, print, unknown};
 use crate::formats::snapshot::{self, SnapshotFile};
@@ -231,6 +232,11 @@ fn program_of_watch(args: &[OsString]) -> Option<String> {
 impl Tools {
     /// Returns the text for stdout.
     fn run(self) -> Result<String, Failure> {
+        // `dev` passes the signals on to its children.
+        if !matches!(self.tool, Tool::Dev(_)) {
+            interrupt::listen_as_first_process();
+        }
+
         let is_like_etcdctl = matches!(
             self.tool,
             Tool::Put(_)

@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, geteuid, kill_process, kill_process_group};
 use tempfile::TempDir;
 
 use crate::support::child::{Child, Command};
@@ -200,6 +200,28 @@ async fn the_next_command_removes_an_abandoned_directory_but_none_in_use() {
     assert_eq!(names_in(&out), [out.join("second.db")]);
 }
 
+/// The kernel discards the signals that a container's first process does not catch.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a PID namespace: make compat"]
+async fn a_command_obeys_sigterm_as_the_first_process() {
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    let revision = server.client().put("key", "").await;
+    let mut command = Command::new("unshare");
+    if !geteuid().is_root() {
+        command.arg("--map-root-user");
+    }
+    command.args(["--pid", "--kill-child"]);
+    command.arg(Program::Stele.path());
+    command.args(["watch", "key", &format!("--rev={revision}")]);
+    command.env("ETCDCTL_ENDPOINTS", server.url());
+    let mut unshare = command.stdout(Stdio::piped()).spawn().unwrap();
+
+    // The first event shows that the command is at work.
+    assert_eq!(unshare.read_line().unwrap(), "PUT\n");
+    kill_process(child_of(&unshare), Signal::TERM).unwrap();
+    assert_eq!(unshare.wait().unwrap().code(), Some(128 + libc::SIGTERM));
+}
+
 /// A container's first process must catch the signal, and its cleaner cannot outlive it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_that_is_asked_to_stop_cleans_up_without_its_cleaner() {
@@ -239,7 +261,7 @@ async fn a_refused_restore_keeps_a_folder_with_a_similar_name() {
 async fn a_save_works_under_a_umask_for_private_files() {
     let scene = Scene::new().await;
     // Root ignores permissions while it has these capabilities.
-    let launcher = if rustix::process::geteuid().is_root() {
+    let launcher = if geteuid().is_root() {
         "setpriv --bounding-set -dac_override,-dac_read_search"
     } else {
         ""

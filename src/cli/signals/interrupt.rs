@@ -1,4 +1,4 @@
-//! Removes a command's temporary directories before SIGINT or SIGTERM ends it.
+//! Lets SIGINT or SIGTERM end a command, and first removes its temporary directories.
 //!
 //! In a container, the command is often the first process. The kernel then discards the signals
 //! that it does not catch, and no other process outlives it to clean up.
@@ -30,6 +30,15 @@ pub(in crate::cli) struct Interruptible {
 pub(in crate::cli) fn lock() -> MutexGuard<'static, Interruptible> {
     // No panic can leave the list half changed.
     STATE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Any other process is ended by these signals without catching them.
+pub(in crate::cli) fn listen_as_first_process() {
+    if std::process::id() == 1
+        && let Err(error) = lock().listen()
+    {
+        eprintln!("Warning: cannot catch signals: {error}; only SIGKILL can stop this command");
+    }
 }
 
 impl Interruptible {
