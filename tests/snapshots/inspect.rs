@@ -25,6 +25,19 @@ fn inspect(path: &Path, arguments: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_store_of_a_killed_member_is_not_shown_as_its_last_state() {
+    let mut server = small().await;
+    let path = server.data_dir();
+    let warning = || try_run(Tool::Stele, &["inspect", path.to_str().unwrap()]).stderr;
+    server.kill();
+    assert!(warning().starts_with(b"Warning: the last writes may be missing"));
+
+    server.restart().await;
+    server.terminate().await;
+    assert_eq!(warning(), b"");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_is_shown_as_it_was() {
     let mut server = small().await;
     let path = server.data_dir();

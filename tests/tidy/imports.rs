@@ -280,6 +280,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "snapshot",
             "storage",
             "undo",
+            "wal::LogRemains",
             "wal::first_index",
             "wal::metadata",
         ],

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use crate::cli::failure::{EXIT_ERROR, Failure, check_exists};
 use crate::formats::snapshot::{self, SnapshotFile};
+use crate::formats::wal::LogRemains;
 use crate::proto::space::Quota;
 use crate::state::lease::table::attached_keys;
 use crate::state::machine::Contents;
-use crate::state::mvcc::{FoundChange, ReadError, Store};
+use crate::state::mvcc::{FoundChange, ReadError, Store, applied_in};
 use crate::state::storage::data_dir::{DirContent, etcd_database};
 use crate::state::storage::{DataDir, Engine, Settings, look_into};
 
@@ -42,6 +43,12 @@ impl InspectSource {
             &dir.state_dir(),
             &Settings::default(),
         )?);
+        if let Some(reason) = why_outdated(&dir, &engine)? {
+            eprintln!(
+                "Warning: the last writes may be missing, because {reason}; to see them, start \
+                 the member, or copy it with `stele snapshot restore --bump-revision 0`"
+            );
+        }
         Ok(InspectSource::Directory {
             store: Store::open_read_only(Arc::clone(&engine))?,
             engine,
@@ -148,4 +155,17 @@ impl InspectSource {
             problems,
         })
     }
+}
+
+/// The store of a killed member lacks the writes since its last flush, which only the raft log has.
+fn why_outdated(dir: &DataDir, engine: &Engine) -> Result<Option<String>, Failure> {
+    let applied = applied_in(engine)?;
+    Ok(match LogRemains::read(&dir.wal_dir(None), None, applied) {
+        Ok(log) if log.last_index == applied.index => None,
+        Ok(log) => Some(format!(
+            "the store has applied entry {}, and the raft log ends at {}",
+            applied.index, log.last_index
+        )),
+        Err(error) => Some(format!("the raft log is unreadable ({error})")),
+    })
 }
