@@ -24,6 +24,8 @@ use crate::config::{self, Action, Bootstrap, Config, FirstStart};
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::salvage;
 use crate::formats::snapshot::{self, Founding, SnapshotFile};
+use crate::limits::tasks;
+use crate::node::doubt_of_snapshot;
 use crate::state::storage::data_dir::{DirContent, LockedDir, NewDataDir, remove_dir};
 
 /// This limit leaves half of the revision range for the restored cluster's future writes.
@@ -338,6 +340,7 @@ pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
     let FirstStart::New(bootstrap) = config.initial.start(&config.name)? else {
         return Ok(());
     };
+    check_archive_is_not_newer(config)?;
     let file = SnapshotFile::open(path, true)?;
     check_bump(&file, USUAL_BUMP)?;
     let founding = founding(apart_from_etcdutl(bootstrap, &file, true)?, USUAL_BUMP);
@@ -345,6 +348,18 @@ pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
     let snapshot::Restored { revision, keys } = restored;
     info!(file = %path.display(), keys, revision, "restored a snapshot");
     Ok(())
+}
+
+/// The variable usually stays set, so a lost volume would bring back the data of the first start.
+fn check_archive_is_not_newer(config: &Config) -> Result<(), Failure> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build()?;
+    let text = match tasks::block_on(&runtime, doubt_of_snapshot(config)) {
+        Ok(None) => return Ok(()),
+        Ok(Some(reason)) => format!("the file of ETCD_START_FROM_SNAPSHOT may be old: {reason}"),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::new(EXIT_ERROR, text))
 }
 
 /// A founder that has waited for its archive leaves such a folder, and so does a killed restore.

@@ -75,6 +75,7 @@ use clients::Clients;
 pub use discovery::DiscoveryError;
 use listeners::{Listeners, Ports, bind};
 pub(crate) use opening::NotStarted;
+pub(crate) use opening::first_run::doubt_of_snapshot;
 pub(crate) use repair::restart::StartMode;
 use running_member::RunningMember;
 use side_runtime::SideRuntime;
@@ -110,8 +111,9 @@ pub enum StartError {
     )]
     NoCluster,
     #[error(
-        "this member has stopped because {reason}; remove it from the cluster, delete its data and \
-         add it again, or delete {} to start it anyway",
+        "this member has stopped because {reason}; if the other members' data is right, remove it \
+         from the cluster, delete its data and add it again; to keep its data, delete {} and see \
+         docs/operate/quorum-lost.md",
         file.display()
     )]
     Diverged { file: PathBuf, reason: String },

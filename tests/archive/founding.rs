@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::place::{Place, wait_for_log};
 use crate::support::cluster::Cluster;
-use crate::support::process::{Program, Server};
+use crate::support::process::{Program, Server, Settings};
 
 pub const WAITING: &str = "waiting to create an empty cluster";
 
@@ -35,6 +35,37 @@ async fn a_member_that_has_lost_its_volume_waits_until_the_volume_is_back() {
     fs::rename(place.path("volume"), server.data_dir()).unwrap();
     server.wait_until_ready().await.unwrap();
     assert_eq!(server.client().count("keys", 0).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_snapshot_of_the_first_start_does_not_replace_a_lost_volume() {
+    let place = Place::directory();
+    let source = Server::start(Settings::new(Program::Stele)).await;
+    let endpoints = format!("--endpoints={}", source.address());
+    place
+        .stele(&["snapshot", "save", "db", &endpoints])
+        .unwrap();
+    let settings = place
+        .settings()
+        .variable("STELE_BITNAMI_VARIABLES", "yes")
+        .variable("ALLOW_NONE_AUTHENTICATION", "yes")
+        .variable("ETCD_START_FROM_SNAPSHOT", "yes")
+        .variable(
+            "ETCD_INIT_SNAPSHOTS_DIR",
+            &place.dir.path().to_string_lossy(),
+        )
+        .variable("ETCD_INIT_SNAPSHOT_FILENAME", "db");
+    let mut server = Server::start(settings).await;
+    place
+        .wait_for(server.client().put("keys/1", "").await)
+        .await;
+    server.stop().await;
+    server.wipe().unwrap();
+
+    server.spawn();
+    let refusal = server.wait_until_ready().await.unwrap_err();
+    assert!(refusal.contains("may be old"), "{refusal}");
+    assert!(!server.data_dir().join("member").exists());
 }
 
 /// Both have the default token, so the second server may be the first at a new address.

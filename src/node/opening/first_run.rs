@@ -3,11 +3,23 @@
 //! Such a store would tell clients that all keys are missing, and would use their revisions again.
 //! This check is for a founder without `--stele-archive-restore`; `restoring` is for the others.
 
+use super::bootstrap;
 use crate::archive::EarlierLine;
 use crate::config::Config;
 use crate::node::discovery::initial_cluster;
 use crate::node::side_runtime::SideRuntime;
 use crate::node::{StartError, archiving};
+
+/// Like [`doubt`], for a founder that is about to restore a snapshot, which may be older than the
+/// archive. `None` also if the other founders have just begun the line.
+pub(crate) async fn doubt_of_snapshot(config: &Config) -> Result<Option<String>, StartError> {
+    let Some(reason) = doubt(config).await? else {
+        return Ok(None);
+    };
+    let member = bootstrap::plan(config).await?;
+    let is_late = bootstrap::is_late_founder(config, &member).await?;
+    Ok((!is_late).then_some(reason))
+}
 
 /// Why the cluster may have run before. `None` if the archive has no line of it.
 pub(super) async fn doubt(config: &Config) -> Result<Option<String>, StartError> {

@@ -26,7 +26,7 @@ mod bootstrap;
 pub(super) mod creation;
 pub(super) mod decision;
 pub(super) mod directory;
-mod first_run;
+pub(super) mod first_run;
 mod inspection;
 pub(super) mod loading;
 pub(super) mod restoring;
