@@ -194,7 +194,7 @@ impl Holder {
         if self.take_lone_read(Instant::now(), length) && self.placeholder_warning.is_due() {
             warn!(
                 "another program has opened member/snap/db, which holds no data; a copy of that \
-                 file alone is no backup, so use `etcdctl snapshot save`"
+                 file alone is no backup, so use `stele snapshot save`"
             );
         }
 

@@ -3,7 +3,10 @@
 use std::fs;
 
 use crate::place::{Place, state, wait_for_age, wait_for_log};
-use crate::support::process::Server;
+use crate::support::cluster::Cluster;
+use crate::support::process::{Program, Server, Settings};
+use crate::support::rows::falsify_value;
+use crate::support::wait::Wait;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_bad_object_is_named() {
@@ -104,4 +107,38 @@ async fn a_wrong_or_missing_key_is_named() {
     server.restart().await;
     wait_for_log(&server, "is encrypted; set --stele-archive-key-file").await;
     assert_eq!(place.objects(), objects);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_base_of_a_wrong_leader_is_superseded_once_it_is_found() {
+    let mut cluster = Cluster::start(&[Program::Stele; 3], Settings::new(Program::Stele)).await;
+    let client = cluster.root(0).await;
+    client.put("key", "right").await;
+    client.compact(client.put("later", "").await).await;
+    let right = state(&client).await;
+
+    let place = Place::directory();
+    let archive = format!("--stele-archive={}", place.url);
+    let wrong = &mut cluster.servers[0];
+    wrong.stop().await;
+    falsify_value(wrong, "key", "right", "wrong");
+    wrong.settings_mut().arguments.push(archive.clone());
+    wrong.restart().await;
+    cluster.lead(0).await;
+    place.wait_for(right.0).await;
+    assert_ne!(place.restore(&[]), Ok(right));
+
+    for (number, server) in cluster.servers.iter_mut().enumerate() {
+        server.stop().await;
+        let arguments = &mut server.settings_mut().arguments;
+        arguments.push("--stele-scrub-period=3s".to_owned());
+        arguments.extend((number > 0).then(|| archive.clone()));
+    }
+    for server in &mut cluster.servers {
+        server.spawn();
+    }
+    let wait = Wait::until("the archive restores the right value").every_ms(500);
+    while place.restore(&[]) != Ok(right) {
+        wait.again(place.lines()).await;
+    }
 }

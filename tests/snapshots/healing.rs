@@ -2,9 +2,12 @@
 
 use std::cell::Cell;
 
+use stele::proto::client::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use stele::proto::client::etcdserverpb::request_op::Request;
 use stele::proto::client::etcdserverpb::watch_request::RequestUnion;
 use stele::proto::client::etcdserverpb::{
-    RangeRequest, SnapshotRequest, StatusRequest, WatchCreateRequest, WatchRequest,
+    Compare, RangeRequest, RequestOp, SnapshotRequest, StatusRequest, TxnRequest,
+    WatchCreateRequest, WatchRequest,
 };
 use tonic::{Code, Status};
 
@@ -16,7 +19,7 @@ use crate::differing::{
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{get_request, put_request};
-use crate::support::rows::{falsify_value, remove_history_id};
+use crate::support::rows::{falsify_value, remove_history_id, rename_key};
 use crate::support::wait::Wait;
 use crate::support::web::fetch;
 use crate::tools::{Tool, run};
@@ -131,6 +134,12 @@ async fn a_wrong_member_serves_nothing_even_after_a_restart() {
         assert_eq!(found, code, "{path}: {text}");
     }
 
+    let endpoints = format!("--endpoints={}", cluster.urls().join(","));
+    assert_eq!(
+        run(Tool::Stele, &["get", "key", &endpoints]),
+        "key\nright\n"
+    );
+
     // It still votes.
     cluster.servers[2].kill();
     cluster.servers[1].client().put("still", "writable").await;
@@ -189,15 +198,17 @@ async fn a_follower_heals_in_a_cluster_without_history_ids() {
     wait_until_named(&cluster.servers[0], &[]).await;
 }
 
-/// It may be a member of 0.7.0 that has survived a wipe of the others.
+/// It may be a member of 0.7.0 that has survived a wipe of the others. The scrub period is a day.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_differing_member_without_a_history_id_stops_and_keeps_its_store() {
     let mut cluster = stopped_cluster(3).await;
     falsify_value(&cluster.servers[0], "key", "right", "older");
     remove_history_id(&cluster.servers[0]);
-    start_with_comparer(&mut cluster, 0, &[]).await;
+    Server::restart_all(&mut cluster.servers[1..])
+        .await
+        .unwrap();
     let id = hex_id(&cluster, 1).await;
-    hand_over_to(&cluster, 0).await;
+    cluster.servers[0].spawn();
 
     let member = &mut cluster.servers[0];
     assert!(!member.wait_for_exit().await.unwrap().success());
@@ -228,13 +239,78 @@ async fn the_scrub_finds_a_value_that_differs_from_its_history() {
 }
 
 #[tokio::test]
+async fn the_scrub_finds_a_row_under_another_key() {
+    let mut server = Server::start(Settings::new(Program::Stele).argument(SHORT_PERIOD)).await;
+    server.client().put("key", "right").await;
+    server.stop().await;
+    rename_key(&server, "key", "kex");
+    server.spawn();
+    wait_for_log(&server, DAMAGED).await;
+    assert_quarantined(local_value(&server, "key").await);
+}
+
+/// A compare makes the hashes of the two wrong members equal, and unlike that of the sound one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_that_are_known_to_be_wrong_outvote_nobody() {
+    let mut cluster = Cluster::start(&[Program::Stele; 3], Settings::new(Program::Stele)).await;
+    cluster.root(0).await.put("key", "right").await;
+    stop_all(&mut cluster).await;
+    for server in &cluster.servers[1..] {
+        falsify_value(server, "key", "right", "wrong");
+    }
+    cluster.restart_all().await;
+    let client = cluster.root(0).await;
+    client.must(copy_if_right()).await;
+    client.put("later", "").await;
+    stop_all(&mut cluster).await;
+
+    for server in &mut cluster.servers[1..] {
+        add_arguments(server, &[SHORT_PERIOD, NO_REPAIR]);
+        server.spawn();
+        wait_for_log(server, DAMAGED).await;
+    }
+    let sound = &mut cluster.servers[0];
+    add_arguments(sound, &[SHORT_PERIOD]);
+    sound.spawn();
+    wait_for_log(sound, "some of these members are damaged").await;
+    assert_eq!(local_value(sound, "copy").await.unwrap(), "right");
+}
+
+/// Puts `copy` if `key` has the value `right`.
+fn copy_if_right() -> TxnRequest {
+    let compare = Compare {
+        key: "key".into(),
+        target: CompareTarget::Value.into(),
+        target_union: Some(TargetUnion::Value("right".into())),
+        ..Compare::default()
+    };
+    let put = put_request(&"copy".into(), &"right".into(), 0);
+    let request = Some(Request::RequestPut(put));
+    TxnRequest {
+        compare: vec![compare],
+        success: vec![RequestOp { request }],
+        ..TxnRequest::default()
+    }
+}
+
+#[tokio::test]
 async fn a_sole_member_with_a_wrong_value_serves_nothing_until_it_is_restored() {
     let mut server = Server::start(Settings::new(Program::Stele).argument(SHORT_PERIOD)).await;
     server.client().put("key", "right").await;
     server.stop().await;
     falsify_value(&server, "key", "right", "wrong");
     server.spawn();
-    wait_for_log(&server, "run `stele snapshot restore`").await;
+    wait_for_log(&server, "run `stele snapshot restore --skip-hash-check`").await;
+    assert_quarantined(local_value(&server, "key").await);
+    server.stop().await;
+
+    // The next scrub would find it again, so no option may end this quarantine.
+    add_arguments(
+        &mut server,
+        &["--force-new-cluster", "--stele-scrub-period=0"],
+    );
+    server.spawn();
+    server.client().must(StatusRequest {}).await;
     assert_quarantined(local_value(&server, "key").await);
     server.stop().await;
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use crate::differing::{add_arguments, log_of, wait_for_log};
+use crate::differing::{add_arguments, log_of, stop_all, wait_for_log};
 use crate::healing::{assert_quarantined, local_value};
 use crate::save;
 use crate::support::cluster::Cluster;
@@ -174,6 +174,84 @@ async fn a_member_that_was_not_restored_does_not_replace_itself_with_auto() {
         assert!(!odd.data_dir().join("member/snap/set-aside").exists());
         wait.again(odd.log_tail()).await;
     }
+}
+
+/// The default bump also changes the cluster id.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_was_left_out_of_a_default_restore_serves_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = saved(&dir, "saved").await;
+    let mut cluster = Cluster::start(&[Program::Stele; 3], settings()).await;
+    put_often(&cluster.servers[2], "later", 1).await;
+    for server in &mut cluster.servers[..2] {
+        server.kill();
+        server.wipe().unwrap();
+        let mut arguments = server.member_restore_arguments(&file);
+        arguments.retain(|argument| !argument.starts_with("--bump-revision"));
+        run(Tool::Stele, &arguments);
+    }
+    Server::restart_all(&mut cluster.servers[..2])
+        .await
+        .unwrap();
+
+    assert_kept_apart(&mut cluster, "saved").await;
+    assert_quarantined(local_value(&cluster.servers[2], "key").await);
+}
+
+/// A restore gives a member its first id again, which the member that was not restored has removed.
+/// And if that member was replaced itself, the restored ones do not know its id.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_member_changes_nothing_about_the_two_sides() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = saved(&dir, "saved").await;
+    for replaced in [0, 2] {
+        let mut cluster = Cluster::start(&[Program::Stele; 3], settings()).await;
+        let founder = cluster.servers[replaced].settings_mut().membership.clone();
+        cluster.servers[replaced].kill();
+        cluster.remove(replaced, 1).await;
+        cluster.join_as_voter(replaced, 1).await;
+        if replaced == 0 {
+            cluster.servers[0].settings_mut().membership = founder;
+        }
+
+        replace_majority(&mut cluster, Some(&file)).await;
+        wait_for_log(&cluster.servers[2], ODD).await;
+        cluster.servers[0].client().put("still", "writable").await;
+        assert_quarantined(local_value(&cluster.servers[2], "key").await);
+    }
+}
+
+/// Without an id the survivor is not refused, and the majority has trimmed its log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_does_not_destroy_the_data_of_a_survivor_without_an_id() {
+    let settings = settings().argument("--snapshot-count=10");
+    let settings = settings.argument("--snapshot-catchup-entries=1");
+    let mut cluster = Cluster::start(&[Program::Stele; 3], settings).await;
+    put_often(&cluster.servers[2], "old", 1).await;
+    stop_all(&mut cluster).await;
+    remove_history_id(&cluster.servers[2]);
+    replace_majority(&mut cluster, None).await;
+    // The second start is in a later term than the survivor's, and has a trimmed log.
+    for _ in 0..2 {
+        put_often(&cluster.servers[0], "new", 50).await;
+        for server in &mut cluster.servers[..2] {
+            server.stop().await;
+        }
+        Server::restart_all(&mut cluster.servers[..2])
+            .await
+            .unwrap();
+    }
+
+    let survivor = &mut cluster.servers[2];
+    survivor.spawn();
+    wait_for_log(survivor, "kept a copy").await;
+    let copy = survivor.data_dir().join("member/snap/set-aside");
+    let mut restored = Server::create(Settings::new(Program::Stele));
+    let mut arguments = crate::restore_arguments(&restored, &copy);
+    arguments.push("--skip-hash-check".to_owned());
+    run(Tool::Stele, &arguments);
+    restored.restart().await;
+    assert_eq!(local_value(&restored, "key").await.unwrap(), "old");
 }
 
 /// Each member has saved the same data itself, and one store is as etcdutl or 0.7.0 restores it.

@@ -19,6 +19,20 @@ pub fn falsify_value_in(engine: &Engine, key: &str, old: &str, new: &str) {
     put_current_row(engine, key.as_bytes(), &row);
 }
 
+/// Gives the current row of a key another name.
+pub fn rename_key(server: &Server, old: &str, new: &str) {
+    edit(server, |engine| {
+        let mut batch = Batch::new();
+        batch.put(
+            Column::Current,
+            new.as_bytes(),
+            &current_row(engine, old.as_bytes()),
+        );
+        batch.delete(Column::Current, old.as_bytes());
+        engine.write(batch).unwrap();
+    });
+}
+
 /// Raises the store's revision without a change, as if other members had missed writes.
 pub fn raise_revision(server: &Server, amount: i64) {
     edit(server, |engine| {

@@ -12,6 +12,7 @@ use super::open_run::OpenRun;
 use super::retry::retry_forever;
 use crate::archive::ArchiveError;
 use crate::archive::format::{BaseName, BaseSize, Moment, Sealer, Time};
+use crate::cluster::consensus::Consensus;
 use crate::formats::snapshot::{self, Piece, SaveError};
 use crate::limits::tasks;
 use crate::metrics;
@@ -27,13 +28,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The encoding of a base sleeps for half as long after this much work, to leave CPU time to clients.
 const WORK_SLICE: Duration = Duration::from_millis(2);
 
-pub(super) async fn keep_writing(run: &OpenRun<'_>) -> Infallible {
+pub(super) async fn keep_writing(run: &OpenRun<'_>, consensus: &Consensus) -> Infallible {
     // A run is found by its segments, so a base must not come before the first of them.
     run.until_uploaded(1).await;
     let mut last = Moment::default();
     loop {
         let interval = run.retention().maintenance_interval();
-        if run.chain.borrow().needs_base(Time::now(), interval) {
+        // A wrong peer may have written the newest base while it led.
+        let is_suspect = consensus.take_wrong_peer_report();
+        if is_suspect || run.chain.borrow().needs_base(Time::now(), interval) {
             // The pause is long, because an attempt may have read the whole store before it failed.
             let base = retry_forever(run.heartbeat_interval, || write_base(run, last)).await;
             run.chain

@@ -423,7 +423,7 @@ impl Archiver {
         let maintenance = async {
             let (never, _, ()) = tokio::join!(
                 heartbeats::keep_writing(run, || self.update_age()),
-                bases::keep_writing(run),
+                bases::keep_writing(run, &self.consensus),
                 checks::read_back(run, objects)
             );
             never

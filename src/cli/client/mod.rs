@@ -370,6 +370,7 @@ impl ClientOptions {
         Some(match answered {
             Ok(Some(response)) => response.status(),
             Err(status) if status.message() == IS_LEARNER => ServingStatus::NotServing,
+            Err(status) if status.code() == tonic::Code::Unavailable => ServingStatus::NotServing,
             Ok(None) | Err(_) => ServingStatus::Unknown,
         })
     }

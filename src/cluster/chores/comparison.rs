@@ -91,7 +91,7 @@ impl HashComparison {
 }
 
 /// Learners do not count, because each began as a copy of a voter.
-fn is_majority(ids: &BTreeSet<u64>, members: &[Member]) -> bool {
+pub(crate) fn is_majority(ids: &BTreeSet<u64>, members: &[Member]) -> bool {
     let voters = Vec::from_iter(members.iter().filter(|member| !member.is_learner));
     let included = voters.iter().filter(|voter| ids.contains(&voter.id));
     included.count() > voters.len() / 2

@@ -5,6 +5,7 @@
 
 use raft::eraftpb::Message;
 
+use crate::state::machine::HistoryId;
 use crate::state::machine::Published;
 
 /// The bytes that a transport queues in each of a peer's queues. It matches the capacity of the
@@ -42,4 +43,7 @@ pub trait Transport: Send {
     /// current leader: a member that replays etcd's log goes through old member lists, which may
     /// lack that leader.
     fn set_peers(&mut self, peers: &[Peer], removed: &[u64]);
+
+    /// Says in which history the members of the next [`set_peers`](Self::set_peers) were removed.
+    fn set_history_id(&mut self, _: HistoryId) {}
 }

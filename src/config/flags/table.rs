@@ -168,8 +168,8 @@ flags! {
         /// Number of entries that stay when the raft log is trimmed, so that a slow follower can
         /// catch up without a snapshot (5000: all entries since the previous flush).
         SNAPSHOT_CATCHUP_ENTRIES: u64 = flag("snapshot-catchup-entries", "5000");
-        /// Interval between corruption checks, in which the leader compares the members' hashes
-        /// (0: never).
+        /// Interval between corruption checks, in which the leader compares the members' hashes and
+        /// raises the CORRUPT alarm for a difference (0: never).
         CORRUPT_CHECK_TIME: Duration = flag("corrupt-check-time", "0s");
         /// Interval between comparisons of the members' compaction hashes.
         COMPACT_HASH_CHECK_TIME: Duration = flag("compact-hash-check-time", "1m")
@@ -354,7 +354,7 @@ flags! {
 
     Unsafe {
         /// Keep this member's data, but remove all other members from its cluster. For disaster
-        /// recovery after the quorum is lost.
+        /// recovery after the quorum is lost, or for a sole member whose log has lost writes.
         FORCE_NEW_CLUSTER: bool = flag("force-new-cluster", "false");
         /// Do not fsync the write-ahead log. A power failure or kernel crash then loses
         /// acknowledged writes.
@@ -385,7 +385,8 @@ flags! {
         /// Allow peers that run an early patch release of etcd.
         _: bool = flag("stele-allow-old-etcd", "false")
             .no_counterpart("every patch of etcd 3.5 to 3.7 is allowed");
-        /// Time in which the member reads all its files once to find damage, and the members compare their hashes once (0: never).
+        /// Time in which the member checks all its files and keys once, and the members compare their
+        /// hashes once. A member that is found wrong stops serving and is repaired (0: never).
         STELE_SCRUB_PERIOD: Duration = flag("stele-scrub-period", "24h");
         /// How often within 24 hours the member may replace damaged data by a peer's (0: never).
         STELE_MAX_REPAIRS: u64 = flag("stele-max-repairs", "3");

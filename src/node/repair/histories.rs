@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{error, info};
 
 use super::{MemberData, containing, in_hex};
@@ -18,6 +18,9 @@ use crate::metrics;
 
 /// The pause between two rounds of questions, for as long as some peer has another history.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a member without a leader asks its peers.
+const LEADER_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) const CHOICE: &str = "choose one history: to keep the other members' data, remove this \
      member and add it again with empty directories; to keep this member's data, stop the others \
@@ -28,7 +31,7 @@ pub(in crate::node) async fn run(member: MemberData) {
     let mut others = BTreeSet::new();
     loop {
         if others.is_empty() {
-            member.consensus.refused_other_history().await;
+            until_suspicious(&member).await;
         }
         let found = ask_peers(&member, &others).await;
         let is_outnumbered = is_outnumbered(&member.members(), &found);
@@ -43,6 +46,21 @@ pub(in crate::node) async fn run(member: MemberData) {
     }
 }
 
+/// Waits for a dropped message, or for a lack of a leader. Members with another history send
+/// nothing to a member whose id they do not know.
+async fn until_suspicious(member: &MemberData) {
+    let consensus = &member.consensus;
+    let has_id = || !member.published.history_id().is_unknown();
+    while timeout(LEADER_INTERVAL, consensus.refused_other_history())
+        .await
+        .is_err()
+    {
+        if consensus.status().leader == 0 && has_id() {
+            return;
+        }
+    }
+}
+
 /// The peers that have another history. For a peer that does not reply, `earlier` still holds.
 async fn ask_peers(member: &MemberData, earlier: &BTreeSet<u64>) -> BTreeSet<u64> {
     let peers = member.peers();
@@ -53,6 +71,7 @@ async fn ask_peers(member: &MemberData, earlier: &BTreeSet<u64>) -> BTreeSet<u64
     let mut others = BTreeSet::new();
     for (peer, reply) in peers.iter().zip(replies) {
         let differs = match reply {
+            // The cluster id does not matter, because a restore may have changed it.
             Ok((_, PeerState::Member(report))) => report.history_id.differs_from(own),
             _ => earlier.contains(&peer.id),
         };

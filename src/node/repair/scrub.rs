@@ -92,7 +92,11 @@ async fn check_keys(member: &MemberData, store: &Store) {
     }
     for _ in 0..READINGS {
         match check_keys_in_background(store).await {
-            Ok(false) => {}
+            // Such a row has passed its file's checksum, and still makes no sense.
+            Ok(false)
+            | Err(BackgroundHashError::Read(ReadError::Storage(StorageError::Corrupt {
+                ..
+            }))) => {}
             Ok(true) => return,
             Err(BackgroundHashError::Read(ReadError::Storage(error))) => {
                 return log_or_default(Err(error));

@@ -6,6 +6,8 @@
 
 use std::path::Path;
 
+use tracing::error;
+
 use super::alarms::Alarms;
 use super::members::history_id::Beginning;
 use super::members::{Conf, Identity, Members};
@@ -105,6 +107,15 @@ impl Machine {
         let alarms = Alarms::open(state)?;
         let members = Members::open(state)?;
         let beginning = Beginning::open(state)?;
+        let has_data = self.writer.revision() > 1;
+        if has_data && self.beginning.id.is_unknown() && !beginning.id.is_unknown() {
+            let folder = engine.set_copy_aside()?;
+            error!(
+                folder = %folder.display(),
+                advice = "see \"Members have different histories\" in docs/operate/runbooks.md",
+                "a snapshot that may have another history replaces this member's data; kept a copy"
+            );
+        }
         engine.write_next(&next, own_rows(Identity::load(&engine)?, applied))?;
         self.writer.switch(next)?;
 

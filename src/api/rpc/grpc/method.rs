@@ -26,9 +26,10 @@ const ONE_STEP_METHODS: [&str; 7] = [
 
 /// A member in quarantine serves these services and methods, and no others. They return nothing of
 /// its keys. Operators need them to see and replace the member, and leases must not end with it.
-const SERVED_IN_QUARANTINE: [&str; 18] = [
+const SERVED_IN_QUARANTINE: [&str; 19] = [
     "etcdserverpb.Cluster",
-    "grpc.health.v1.Health",
+    "Check",
+    "List",
     "ServerReflectionInfo",
     "Alarm",
     "Status",

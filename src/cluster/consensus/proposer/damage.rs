@@ -64,10 +64,26 @@ impl Consensus {
         let _ = quarantine.wait_for(|is_quarantined| *is_quarantined).await;
     }
 
-    /// Resolves if a message from another history was dropped since this last resolved.
+    /// Resolves if a peer was refused for its history or its cluster id since this last resolved.
     pub(crate) async fn refused_other_history(&self) {
         let damage = &self.inner.shared.damage;
         damage.refused_other_history.notified().await;
+    }
+
+    /// Resolves if a peer with a history id has sent a message while this member had none.
+    pub(crate) async fn met_history_id(&self) {
+        self.inner.shared.damage.met_history_id.notified().await;
+    }
+
+    pub(crate) fn report_wrong_peer(&self) {
+        let damage = &self.inner.shared.damage;
+        damage.has_found_wrong_peer.store(true, Relaxed);
+    }
+
+    /// Whether a wrong peer [was reported](Consensus::report_wrong_peer) since the last call.
+    pub(crate) fn take_wrong_peer_report(&self) -> bool {
+        let damage = &self.inner.shared.damage;
+        damage.has_found_wrong_peer.swap(false, Relaxed)
     }
 
     /// Describes a peer's proof that this member has lost its log or a part of it. The caller should

@@ -69,6 +69,8 @@ pub(in crate::cluster) enum DriveEvent {
         id: u64,
         ok: bool,
     },
+    /// A peer belongs to another cluster.
+    OtherCluster,
     /// A peer says that this member has been removed.
     Removed,
     /// Tells the drive loop to finish the work in flight and exit.
@@ -202,6 +204,12 @@ impl PeerInbox {
         // Bypassing the capacity is safe, because there is only one report per snapshot. Sending
         // fails only when the loop has ended.
         let _ = self.events.force_send(DriveEvent::SnapshotSent { id, ok });
+    }
+
+    /// Reports that a member of another cluster runs at a peer's URL.
+    pub(crate) fn other_cluster(&self) {
+        // Losing this report is harmless: the next attempt to connect repeats it.
+        let _ = self.send(DriveEvent::OtherCluster);
     }
 
     /// Reports that, according to a peer, this member has been removed.

@@ -19,8 +19,13 @@ pub(in crate::cluster::consensus) struct SharedDamage {
     pub(in crate::cluster::consensus) quarantine: watch::Sender<bool>,
     /// A copy of `quarantine` that is cheap enough to read on every request.
     pub(in crate::cluster::consensus) is_quarantined: AtomicBool,
-    /// Notified when a message is dropped because its sender has another history.
+    /// Notified when a message is dropped because its sender has another history, and when a peer
+    /// has another cluster id.
     pub(in crate::cluster::consensus) refused_other_history: Notify,
+    /// Notified when a message has a history id, and this member has none.
+    pub(in crate::cluster::consensus) met_history_id: Notify,
+    /// Whether a comparison has named another member, and the archive has not reacted yet.
+    pub(in crate::cluster::consensus) has_found_wrong_peer: AtomicBool,
     /// Set once a peer's message shows that this member's log was wiped or truncated.
     pub(in crate::cluster::consensus) log_loss: OnceLock<LogLoss>,
 }

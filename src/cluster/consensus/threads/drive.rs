@@ -301,6 +301,7 @@ impl Drive {
             DriveEvent::Received(received) => self.receive(received.take()),
             DriveEvent::Unreachable(id) => replica.unreachable(id),
             DriveEvent::SnapshotSent { id, ok } => replica.snapshot_sent(id, ok),
+            DriveEvent::OtherCluster => self.parts.shared.damage.refused_other_history.notify_one(),
             DriveEvent::Removed => self.parts.shared.membership.set_removed(),
             DriveEvent::Stop => self.stop_deadline = Some(Instant::now() + DRAIN_TIMEOUT),
         }
@@ -313,9 +314,13 @@ impl Drive {
             published,
             ..
         } = &mut self.parts;
-        if histories::take_from(&mut message).differs_from(published.history_id()) {
+        let (own, senders) = (published.history_id(), histories::take_from(&mut message));
+        if senders.differs_from(own) {
             shared.damage.refused_other_history.notify_one();
             return;
+        }
+        if own.is_unknown() && !senders.is_unknown() {
+            shared.damage.met_history_id.notify_one();
         }
 
         replica.step(message);
@@ -331,6 +336,8 @@ impl Drive {
             .replica
             .record_members(&self.parts.published.members());
         let peers = peers_of(&self.parts.published, member_id);
+        let history_id = self.parts.published.history_id();
+        self.parts.transport.set_history_id(history_id);
         self.parts
             .transport
             .set_peers(&peers, &self.parts.published.removed());

@@ -251,7 +251,7 @@ impl Dialing {
     }
 
     async fn dial_grpc(&self, url: &Url) -> Result<PeerConnection, DialFailure> {
-        let headers = handshake::headers(&self.local.settings, self.remote.id);
+        let headers = handshake::headers(&self.local, self.remote.id);
         let (link, mut connection) = self.local.dialer.dial(url, headers).await?;
         let own = OwnLink::Stele(link.clone());
         let pinged = tokio::select! {
@@ -298,6 +298,7 @@ impl Dialing {
                         "request sent was ignored due to cluster ID mismatch"
                     );
                 }
+                self.local.inbox.other_cluster();
                 self.note(url, Disconnect::Failed(OTHER_CLUSTER.to_owned()));
             }
             Disconnect::Failed(reason) | Disconnect::Refused(reason) if may_be_starting => {

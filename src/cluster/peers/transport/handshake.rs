@@ -20,9 +20,10 @@ use thiserror::Error;
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use super::TransportSettings;
 use super::lane::LaneKind;
+use super::{LocalMember, TransportSettings};
 use crate::net::Url;
+use crate::state::machine::HistoryId;
 
 /// Raise this when a release becomes incompatible with members of earlier releases.
 pub(super) const VERSION: u32 = 1;
@@ -32,6 +33,7 @@ const FROM: &str = "stele-from";
 const TO: &str = "stele-to";
 const PEER_VERSION: &str = "stele-peer-version";
 pub(super) const PEER_URLS: &str = "stele-peer-urls";
+pub(super) const HISTORY_ID: &str = "stele-history-id";
 const LANE: &str = "stele-lane";
 const BULK: &str = "bulk";
 const REFUSAL: &str = "stele-refusal";
@@ -45,6 +47,7 @@ const MAX_URLS: usize = 8;
 pub(super) struct CallingPeer {
     pub(super) id: u64,
     pub(super) urls: Vec<String>,
+    pub(super) history_id: HistoryId,
 }
 
 /// Why a call is refused.
@@ -66,6 +69,9 @@ pub(super) enum HandshakeRefusal {
     Receiver { theirs: u64, ours: u64 },
     #[error("member {0:x} has been removed from the cluster")]
     Removed(u64),
+    /// The caller must not stop, as it would after [`HandshakeRefusal::Removed`].
+    #[error("member {0:x} has another history than this member, in which it was removed")]
+    RemovedInOtherHistory(u64),
 }
 
 impl From<HandshakeRefusal> for Status {
@@ -98,14 +104,21 @@ pub(super) fn cluster_of(status: &Status) -> &str {
 }
 
 /// The headers for every call to the member with id `to`.
-pub(super) fn headers(settings: &TransportSettings, to: u64) -> HeaderMap {
+pub(super) fn headers(local: &LocalMember, to: u64) -> HeaderMap {
+    let settings = &local.settings;
     header_map([
         (CLUSTER_ID, format!("{:x}", settings.cluster_id)),
         (FROM, format!("{:x}", settings.member_id)),
         (TO, format!("{to:x}")),
         (PEER_VERSION, VERSION.to_string()),
         (PEER_URLS, settings.peer_urls.join(",")),
+        history_header(local),
     ])
+}
+
+pub(super) fn history_header(local: &LocalMember) -> (&'static str, String) {
+    let id = u64::from(*local.history_id.read());
+    (HISTORY_ID, format!("{id:x}"))
 }
 
 /// Builds the headers, and omits any whose value is invalid in HTTP. Only our peer URLs can be
@@ -151,6 +164,7 @@ pub(super) fn check(
         to: Some(number(metadata, TO)?),
         from: number(metadata, FROM)?,
         urls: text(metadata, PEER_URLS).unwrap_or_default(),
+        history_id: number(metadata, HISTORY_ID).unwrap_or_default().into(),
     };
     handshake.check(settings)
 }
@@ -163,6 +177,7 @@ pub(super) struct Handshake<'a> {
     pub(super) from: u64,
     /// The caller's peer URLs, separated by commas.
     pub(super) urls: &'a str,
+    pub(super) history_id: HistoryId,
 }
 
 impl Handshake<'_> {
@@ -188,6 +203,7 @@ impl Handshake<'_> {
         Ok(CallingPeer {
             id: self.from,
             urls: urls.take(MAX_URLS).map(str::to_owned).collect(),
+            history_id: self.history_id,
         })
     }
 }

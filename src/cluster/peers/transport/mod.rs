@@ -62,6 +62,7 @@ use crate::limits::tasks;
 use crate::net::dial::{self, Dialer};
 use crate::net::tls::ClientTls;
 use crate::net::{Url, listener};
+use crate::state::machine::HistoryId;
 pub use calls::Peers;
 pub(crate) use calls::{HashPace, HashReply};
 pub(super) use etcd::caller_urls;
@@ -111,6 +112,7 @@ struct LocalMember {
     releases: etcd::PeerReleases,
     inbox: PeerInbox,
     runtime: Handle,
+    history_id: RwLock<HistoryId>,
     /// Cancelled when a peer reports that this member was removed.
     removed: CancellationToken,
     /// Cancelled at shutdown.
@@ -155,6 +157,7 @@ impl PeerTransport {
             releases: etcd::PeerReleases::default(),
             inbox,
             runtime,
+            history_id: RwLock::default(),
             removed: CancellationToken::new(),
             closing: CancellationToken::new(),
         };
@@ -192,6 +195,10 @@ impl Transport for PeerTransport {
 
     fn set_peers(&mut self, peers: &[Peer], removed: &[u64]) {
         self.group.set_peers(peers, removed);
+    }
+
+    fn set_history_id(&mut self, id: HistoryId) {
+        *self.group.local.history_id.write() = id;
     }
 }
 

@@ -248,7 +248,7 @@ impl Remote {
         let mut failure =
             Status::unavailable(format!("member {:x} has no valid peer URL", self.id));
         for url in in_use.into_iter().chain(others) {
-            let headers = handshake::headers(&local.settings, self.id);
+            let headers = handshake::headers(local, self.id);
             match local.dialer.dial(&url, headers).await {
                 Ok((link, connection)) => {
                     // The task ends when the last clone of the link is dropped.

@@ -149,6 +149,11 @@ impl PeerService {
         caller: Result<CallingPeer, HandshakeRefusal>,
     ) -> Result<u64, HandshakeRefusal> {
         let caller = caller.map_err(|refusal| self.refuse(0, refusal))?;
+        let own = *self.group.local.history_id.read();
+        if caller.history_id.differs_from(own) && self.group.is_removed(caller.id) {
+            let refusal = HandshakeRefusal::RemovedInOtherHistory(caller.id);
+            return Err(self.refuse(caller.id, refusal));
+        }
         self.check_removed(caller.id)?;
         self.group.add_unlisted(caller.id, &caller.urls);
         Ok(caller.id)

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use tracing::error;
 
-use crate::cluster::chores::comparison::HashComparison;
+use crate::cluster::chores::comparison::{HashComparison, is_majority};
+use crate::cluster::peers::requests::MemberReport;
 use crate::node::divergence::DivergenceStop;
 use crate::node::repair::{MemberData, containing, histories, in_hex};
 use crate::state::machine::HistoryId;
@@ -28,35 +29,37 @@ pub(super) async fn act(member: &MemberData, comparison: &HashComparison, stop: 
         in_hex(majority)
     );
 
-    let own = member.published.history_id();
-    match history_ids(member, majority).await {
-        Some(theirs) if began_alike(own, &theirs) => {
-            let majority = Vec::from_iter(majority.iter().copied());
-            containing::mark_wrong(member, WrongData { finding, majority }).await;
-        }
-        // This member may be the only one that has survived a wipe of the others.
-        Some(_) => {
-            let reason = format!("{finding}, which may have another history");
-            error!(reason, advice = histories::CHOICE, "this member stops");
-            stop.stop_member(&reason);
-        }
-        None => error!(
+    let Some(mut reports) = reports_of(member, majority).await else {
+        return error!(
             finding,
-            "cannot ask these members for their history, will retry"
-        ),
+            "cannot ask these members for their state, will retry"
+        );
+    };
+    // Members that know of their own damage prove nothing, even if they agree.
+    reports.retain(|report| !report.is_damaged);
+    let witnesses = BTreeSet::from_iter(reports.iter().map(|report| report.member_id));
+    if !is_majority(&witnesses, &member.published.members()) {
+        return error!(finding, "some of these members are damaged, will retry");
+    }
+
+    let theirs = Vec::from_iter(reports.iter().map(|report| report.history_id));
+    if began_alike(member.published.history_id(), &theirs) {
+        let majority = Vec::from_iter(witnesses);
+        containing::mark_wrong(member, WrongData { finding, majority }).await;
+    } else {
+        // This member may be the only one that has survived a wipe of the others.
+        let reason = format!("{finding}, which may have another history");
+        error!(reason, advice = histories::CHOICE, "this member stops");
+        stop.stop_member(&reason);
     }
 }
 
 /// `None` unless all these peers reply.
-async fn history_ids(member: &MemberData, ids: &BTreeSet<u64>) -> Option<Vec<HistoryId>> {
+async fn reports_of(member: &MemberData, ids: &BTreeSet<u64>) -> Option<Vec<MemberReport>> {
     let mut peers = member.peers();
     peers.retain(|peer| ids.contains(&peer.id));
-    if peers.len() < ids.len() {
-        return None;
-    }
     let reports = join_all(peers.iter().map(|peer| member.ask(peer))).await;
-    let history_ids = reports.into_iter().map(|report| Some(report?.history_id));
-    history_ids.collect()
+    reports.into_iter().collect()
 }
 
 /// The members of a majority have the same data, so one that knows its id speaks for all.

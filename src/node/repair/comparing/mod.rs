@@ -9,6 +9,7 @@
 
 mod confirming;
 mod record;
+mod without_id;
 
 use std::time::{Duration, Instant};
 
@@ -53,19 +54,22 @@ pub(in crate::node) async fn run(
 ) {
     let look_interval = (period / RETRIES_PER_PERIOD).clamp(MIN_LOOK_INTERVAL, MAX_LOOK_INTERVAL);
     let mut comparer = Comparer {
-        member,
-        subject,
-        stop,
+        member: member.clone(),
+        subject: subject.clone(),
+        stop: stop.clone(),
         period,
         record: None,
         retry_at: Instant::now(),
         confirm_at: Instant::now(),
         shown: None,
     };
-    loop {
-        tokio::time::sleep(look_interval).await;
-        comparer.look().await;
-    }
+    let looking = async {
+        loop {
+            tokio::time::sleep(look_interval).await;
+            comparer.look().await;
+        }
+    };
+    tokio::join!(looking, without_id::run(&member, &subject, &stop));
 }
 
 /// Answers [`PeerRequest::GetComparison`].
@@ -247,7 +251,12 @@ impl Comparer {
             return;
         }
 
-        self.record = Some(record.clone());
+        let known = self.record.replace(record.clone()).unwrap_or_default();
+        let mut named = record.differing.difference(&known.differing);
+        if named.any(|id| *id != self.member.identity.member_id) {
+            self.member.consensus.report_wrong_peer();
+        }
+
         let text = serde_json::to_string(record).expect("a record is plain data");
         let writing = self
             .member

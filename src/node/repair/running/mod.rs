@@ -25,8 +25,8 @@ const NO_PEER: &str = "it has no peer; try `etcdctl snapshot save` while it runs
      hold data that its files have lost; if that fails, stop it and run `stele snapshot restore` \
      on its data directory";
 
-const WRONG_WITHOUT_PEER: &str = "it has no peer; stop it, and run `stele snapshot restore` on its \
-     data directory, which takes the keys from their history";
+const WRONG_WITHOUT_PEER: &str = "it has no peer; stop it, and run `stele snapshot restore \
+     --skip-hash-check` on its data directory, which takes the keys from their history";
 
 /// Gets a value when a fetched store is in place, and the node should restart. The value keeps the
 /// log's segments that the store needs.
@@ -141,8 +141,9 @@ impl Repairer {
         }
 
         // A member outside the majority may be wrong too, without knowing it yet.
-        if let Some(wrong) = wrong_data.filter(|wrong| !wrong.majority.is_empty()) {
-            peers.retain(|peer| wrong.majority.contains(&peer.id));
+        let majority = wrong_data.map(|wrong| wrong.majority).unwrap_or_default();
+        if peers.iter().any(|peer| majority.contains(&peer.id)) {
+            peers.retain(|peer| majority.contains(&peer.id));
         }
         let urls = Vec::from_iter(peers.into_iter().map(|peer| peer.urls));
         self.fetch_store(&urls).await

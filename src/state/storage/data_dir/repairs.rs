@@ -1,13 +1,15 @@
 //! Puts a peer's state in place of a damaged one, or moves all data aside. It deletes nothing.
 
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use super::files::{at, exists, move_entries, names_in, rename_durably};
+use super::files::{
+    at, create_dir_durably, exists, move_entries, names_in, parent_of, rename_durably, sync_dir,
+};
 use super::state_dirs::StateDirs;
-use super::{ALARM, BALLAST_FOLDER, DataDir, SNAP, is_state_file};
-use crate::state::storage::OpenError;
+use super::{ALARM, BALLAST_FOLDER, DataDir, MEMBER, SNAP, STATE, is_state_file};
+use crate::state::storage::{Engine, OpenError, StorageError};
 
 pub(super) const REPAIRED: &str = "repaired";
 const SET_ASIDE: &str = "set-aside";
@@ -63,13 +65,31 @@ impl DataDir {
     }
 }
 
-/// Moves entries of `dir` into the first unused subfolder of `set-aside`, `set-aside-2`, and so on.
+impl Engine {
+    /// Keeps a copy of the state that `stele snapshot restore` can read, and returns its folder.
+    pub(crate) fn set_copy_aside(&self) -> Result<PathBuf, StorageError> {
+        let current = self.dirs.lock().current();
+        let failed = |error: OpenError| StorageError::files(&current, &io::Error::other(error));
+        let folder = unused_folder(parent_of(&current)).map_err(failed)?;
+        let snap = folder.join(MEMBER).join(SNAP);
+        create_dir_durably(&snap).map_err(|error| StorageError::files(&snap, &error))?;
+        self.checkpoint(&folder.join(MEMBER).join(STATE))?;
+        sync_dir(&snap).map_err(|error| StorageError::files(&snap, &error))?;
+        Ok(folder)
+    }
+}
+
 fn set_aside(dir: &Path, is_moved: impl Fn(&str) -> bool) -> Result<(), OpenError> {
+    move_entries(dir, &unused_folder(dir)?, is_moved)
+}
+
+/// The first unused subfolder of `set-aside`, `set-aside-2`, and so on.
+fn unused_folder(dir: &Path) -> Result<PathBuf, OpenError> {
     let mut folder = dir.join(SET_ASIDE);
     let mut number = 1;
     while exists(&folder)? {
         number += 1;
         folder = dir.join(format!("{SET_ASIDE}-{number}"));
     }
-    move_entries(dir, &folder, is_moved)
+    Ok(folder)
 }

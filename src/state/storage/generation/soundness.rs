@@ -54,10 +54,12 @@ impl Engine {
         wrong.write(generation.db.path())
     }
 
-    /// Removes that mark, because an operator has chosen this data.
+    /// Removes that mark, because an operator has chosen this data over a majority's. A state that
+    /// contradicts itself keeps the mark, because the next scrub would set it again.
     pub(crate) fn accept_data(&self) -> Result<(), StorageError> {
         let generation = self.generation();
-        let Some(wrong) = generation.wrong_data.lock().take() else {
+        let is_outvoted = |wrong: &mut WrongData| !wrong.majority.is_empty();
+        let Some(wrong) = generation.wrong_data.lock().take_if(is_outvoted) else {
             return Ok(());
         };
         tracing::warn!(finding = wrong.finding, "serving data that was found wrong");

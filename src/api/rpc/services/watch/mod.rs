@@ -159,7 +159,7 @@ impl WatchService {
                 revision,
                 "a watch starts at a future revision, and gets no events until this member reaches \
                  it; if the store was restored from a backup, restart the client, or restore with \
-                 a larger --bump-revision and --mark-compacted; this is logged at most once a minute"
+                 a larger --bump-revision; this is logged at most once a minute"
             );
         }
     }

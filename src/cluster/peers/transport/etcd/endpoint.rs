@@ -148,11 +148,13 @@ fn admit(
     from: Option<u64>,
     if_removed: StatusCode,
 ) -> Result<u64, Refused> {
+    let history_id = header::id(headers, handshake::HISTORY_ID);
     let handshake = Handshake {
         cluster_id: header::id(headers, header::CLUSTER_ID).unwrap_or_default(),
         to: header::id(headers, header::TO),
         from: from.unwrap_or_default(),
         urls: header::text(headers, header::PEER_URLS).unwrap_or_default(),
+        history_id: history_id.unwrap_or_default().into(),
     };
     let admitted = peers.admit_caller(handshake.check(&peers.group.local.settings));
     let id = admitted.map_err(|refusal| match refusal {
@@ -161,6 +163,9 @@ fn admit(
             refused(StatusCode::PRECONDITION_FAILED, "to field mismatch")
         }
         HandshakeRefusal::Removed(_) => refused(if_removed, "removed member"),
+        HandshakeRefusal::RemovedInOtherHistory(_) => {
+            refused(StatusCode::PRECONDITION_FAILED, "another history")
+        }
         HandshakeRefusal::NoHandshake(_) | HandshakeRefusal::Version(_) => {
             refused(StatusCode::NOT_FOUND, "invalid from")
         }

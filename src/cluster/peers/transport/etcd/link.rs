@@ -55,9 +55,10 @@ impl EtcdLink {
             (header::VERSION, Version::OWN.text()),
             (header::MIN_CLUSTER_VERSION, "3.0.0".to_owned()),
             (header::STELE, handshake::VERSION.to_string()),
+            handshake::history_header(local),
         ]);
         EtcdLink {
-            handshake: handshake::headers(settings, to),
+            handshake: handshake::headers(local, to),
             ..EtcdLink::with_headers(local.dialer.clone(), url, headers)
         }
     }
