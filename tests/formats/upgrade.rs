@@ -132,27 +132,44 @@ async fn both_releases_enforce_the_write_rates_that_either_has_set() {
     check_write_rates(&mut cluster).await;
 }
 
+/// The founders run the former release, both releases, or this one. Each member then runs the other
+/// release and its own again, and misses enough writes to need a snapshot each time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs the former release: make upgrade"]
-async fn members_of_the_former_release_are_compared_and_agree() {
+async fn constant_comparisons_find_nothing_during_an_upgrade_and_the_way_back() {
     let (old, new) = (Program::FormerStele, Program::Stele);
-    let settings = Settings::new(old).argument("--stele-scrub-period=1s");
-    let cluster = Cluster::start(&[new, old, old], settings).await;
-    cluster.lead(0).await;
-    let leader = &cluster.servers[0];
-    let revision = leader.client().put("compacted", vec![1; 2000]).await;
-    leader.client().compact(revision).await;
+    for founders in [[old; 3], [new, old, old], [new; 3]] {
+        let settings = Settings::new(old)
+            .argument("--stele-scrub-period=500ms")
+            .argument("--snapshot-count=50")
+            .argument("--snapshot-catchup-entries=10");
+        let mut cluster = Cluster::start(&founders, settings).await;
+        let client = cluster.root(0).await;
+        client
+            .compact(client.put("compacted", vec![1; 2000]).await)
+            .await;
 
-    let _writers = Writers::start(&cluster.servers, 2000);
+        let others = founders.map(|program| if program == old { new } else { old });
+        for programs in [others, founders] {
+            for (number, program) in programs.into_iter().enumerate() {
+                let writers = Writers::start(&cluster.servers, 2000);
+                cluster.servers[number].terminate().await;
+                writers.wait_for(150).await;
+                restart_as(program, &mut cluster.servers[number..=number]).await;
+                cluster.lead(number).await;
+                wait_for_comparison(&cluster.servers[number]).await;
+            }
+        }
+        cluster.assert_no_findings();
+    }
+}
+
+async fn wait_for_comparison(leader: &Server) {
     let comparisons = async || metric(&leader.address(), "stele_hash_comparisons_total").await;
-    let wanted = comparisons().await.unwrap() + 3.0;
     let wait = Wait::until("the members are compared");
-    while comparisons().await.unwrap() < wanted {
+    while comparisons().await.unwrap() == 0.0 {
         wait.again(leader.log_tail()).await;
     }
-
-    let log = fs::read_to_string(leader.log_path()).unwrap();
-    assert!(!log.contains("data inconsistency"), "{log}");
 }
 
 /// Each member accepts one burst below `/a/` and `/b/`, and refuses the next write.

@@ -175,12 +175,7 @@ async fn check_no_member_is_named(cluster: &Cluster) {
         wait.again(before).await;
     }
     println!("  {before} comparisons of hashes since the members' last starts");
-
-    for server in &cluster.servers {
-        let log = std::fs::read_to_string(server.log_path()).unwrap();
-        let finding = log.lines().find(|line| line.contains("data inconsistency"));
-        assert_eq!(finding, None);
-    }
+    cluster.assert_no_findings();
 }
 
 fn print_recoveries(recoveries: &[Recovery]) {

@@ -171,6 +171,20 @@ impl Cluster {
         }
     }
 
+    /// No member has been named by a comparison, put in quarantine, or refused for its history.
+    pub fn assert_no_findings(&self) {
+        let findings = [
+            "data inconsistency",
+            "this member is damaged",
+            "another history",
+        ];
+        for server in &self.servers {
+            let log = std::fs::read_to_string(server.log_path()).unwrap();
+            let is_finding = |line: &&str| findings.iter().any(|words| line.contains(words));
+            assert_eq!(log.lines().find(is_finding), None);
+        }
+    }
+
     /// Panics unless all voters run and all members have the same state. See [`agreement`].
     pub async fn assert_agreement(&mut self) {
         self.assert_running();
