@@ -14,6 +14,7 @@ use crate::support::child::Command;
 use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::Program::{Etcd, Stele};
+use crate::support::process::Server;
 use crate::support::requests::put_request;
 use crate::support::wait::Wait;
 
@@ -122,7 +123,7 @@ async fn etcd_gets_no_data_of_a_cluster_that_was_restored_with_quotas() {
         assert!(restored.status.success(), "{}", printed(&restored));
     }
     cluster.servers[2].settings_mut().program = Etcd;
-    cluster.servers.iter_mut().for_each(|server| server.spawn());
+    cluster.servers.iter_mut().for_each(Server::spawn);
     cluster.wait_until_ready(0).await;
     cluster.root(0).await.put("/a/1", "").await;
 

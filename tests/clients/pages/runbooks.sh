@@ -22,6 +22,7 @@ cd "$scratch"
 client_url() { echo "http://127.0.0.1:$((first + $1 - 1))"; }
 peer_url() { echo "http://127.0.0.1:$((first + $1 + 2))"; }
 pids=()
+restore_tool=stele
 sudo() { "$@"; }
 # Acts on the member whose number is in $machine.
 systemctl() {
@@ -45,6 +46,7 @@ step() {
         commands=${commands/name=m1 url=http:\/\/10.0.0.1/name=m$machine url=http://10.0.0.$machine}
         commands=${commands//\/var\/lib/$scratch/m$machine}
         commands=${commands//\/etc\/default\/stele/m$machine/options}
+        commands=${commands//stele snapshot restore/$restore_tool snapshot restore}
         for peer in 1 2 3; do
             commands=${commands//http:\/\/10.0.0.$peer:2380/$(peer_url "$peer")}
             commands=${commands//http:\/\/10.0.0.$peer:2379/$(client_url "$peer")}
@@ -195,9 +197,7 @@ pass 'Members have different histories'
 
 # etcdutl records no history id, so these members form one cluster. m3 may not repair itself yet.
 echo ETCD_STELE_MAX_REPAIRS=0 >>m3/options
-stele() {
-    if [[ $1 == snapshot ]]; then etcdutl "$@"; else command stele "$@"; fi
-}
+restore_tool=etcdutl
 restore_differently
 runbook="A member's data differs"
 await firing SteleMemberDataDiffers "member=\"$(etcdctl member list | grep ', m3,' | cut -d , -f 1)\""
