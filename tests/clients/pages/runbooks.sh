@@ -200,8 +200,8 @@ echo ETCD_STELE_MAX_REPAIRS=0 >>m3/options
 restore_tool=etcdutl
 restore_differently
 runbook="A member's data differs"
-await firing SteleMemberDataDiffers "member=\"$(etcdctl member list | grep ', m3,' | cut -d , -f 1)\""
 await grep 'this member is damaged' m3/log
+await firing SteleMemberDataDiffers "member=\"$(etcdctl member list | grep ', m3,' | cut -d , -f 1)\""
 fails_with 'a read of the wrong value' 'serves nothing' value_of_m3
 
 sed -i /ETCD_STELE_MAX_REPAIRS/d m3/options
