@@ -95,8 +95,9 @@ scenario("every call of the console checks permissions", { isSecure: true }, asy
   await server.addUser("ann", { "/a/": "READ" });
   await server.call("lease/grant", { ID: 7, TTL: 1000 });
   for (const key of ["/a/7", "/b/7"]) await server.put(key, "", 7);
+  await server.put("/a/unleased", "");
   const token = await server.login("ann");
-  const [own, other] = ["/a/", "/b/"].map((prefix) => ({ ...below(prefix), from_revision: 1, to_revision: 3 }));
+  const [own, other] = ["/a/", "/b/"].map((prefix) => ({ ...below(prefix), from_revision: 1, to_revision: 4 }));
   const [allowed, denied] = [/^200/, /^403.*permission denied/];
   for (const [method, request, expected] of [
     ["Session", {}, allowed],
@@ -110,7 +111,7 @@ scenario("every call of the console checks permissions", { isSecure: true }, asy
     ["Fields", {}, allowed],
     ["Differences", own, allowed],
     ["Differences", other, denied],
-    ["Differences", { ...own, to_revision: 4 }, /^400.*future revision/],
+    ["Differences", { ...own, to_revision: 5 }, /^400.*future revision/],
     ["Restore", { differences: own }, denied],
     ["Leases", {}, denied],
     ["Locks", {}, new RegExp(`^200 {"names":\\["${base64("/a")}"]}$`)],
