@@ -340,10 +340,11 @@ pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
     let FirstStart::New(bootstrap) = config.initial.start(&config.name)? else {
         return Ok(());
     };
-    check_archive_is_not_newer(config)?;
     let file = SnapshotFile::open(path, true)?;
     check_bump(&file, USUAL_BUMP)?;
-    let founding = founding(apart_from_etcdutl(bootstrap, &file, true)?, USUAL_BUMP);
+    let bootstrap = apart_from_etcdutl(bootstrap, &file, true)?;
+    check_archive_is_not_newer(config, &bootstrap)?;
+    let founding = founding(bootstrap, USUAL_BUMP);
     let restored = snapshot::restore(&file, &config.data_dir, &founding, |_| {})?;
     let snapshot::Restored { revision, keys } = restored;
     info!(file = %path.display(), keys, revision, "restored a snapshot");
@@ -351,12 +352,15 @@ pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
 }
 
 /// The variable usually stays set, so a lost volume would bring back the data of the first start.
-fn check_archive_is_not_newer(config: &Config) -> Result<(), Failure> {
+fn check_archive_is_not_newer(config: &Config, bootstrap: &Bootstrap) -> Result<(), Failure> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build()?;
-    let text = match tasks::block_on(&runtime, doubt_of_snapshot(config)) {
+    let text = match tasks::block_on(&runtime, doubt_of_snapshot(config, bootstrap)) {
         Ok(None) => return Ok(()),
-        Ok(Some(reason)) => format!("the file of ETCD_START_FROM_SNAPSHOT may be old: {reason}"),
+        Ok(Some(reason)) => format!(
+            "the file of ETCD_START_FROM_SNAPSHOT may be old, and the archive is restored only \
+             without that variable: {reason}"
+        ),
         Err(error) => error.to_string(),
     };
     Err(Failure::new(EXIT_ERROR, text))

@@ -55,13 +55,25 @@ async fn the_snapshot_of_the_first_start_does_not_replace_a_lost_volume() {
             &place.dir.path().to_string_lossy(),
         )
         .variable("ETCD_INIT_SNAPSHOT_FILENAME", "db");
-    let mut server = Server::start(settings).await;
-    place
-        .wait_for(server.client().put("keys/1", "").await)
-        .await;
-    server.stop().await;
-    server.wipe().unwrap();
+    let mut cluster = Cluster::start(&[Program::Stele; 3], settings).await;
+    place.wait_for(1_000_000_001).await;
+    cluster.kill_all();
+    for server in &mut cluster.servers {
+        server.wipe().unwrap();
+    }
+    fs::remove_dir_all(place.path("archive")).unwrap();
 
+    // A founder that starts after the others have begun the archive is only late.
+    Server::restart_all(&mut cluster.servers[..2])
+        .await
+        .unwrap();
+    let revision = cluster.servers[0].client().put("keys/1", "").await;
+    place.wait_for(revision).await;
+    cluster.servers[2].restart().await;
+
+    cluster.kill_all();
+    let server = &mut cluster.servers[0];
+    server.wipe().unwrap();
     server.spawn();
     let refusal = server.wait_until_ready().await.unwrap_err();
     assert!(refusal.contains("may be old"), "{refusal}");

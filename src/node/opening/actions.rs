@@ -14,7 +14,7 @@ use super::inspection::{Inspection, MemberFiles};
 use super::loading::Opened;
 use super::restoring::{self, NotRestored, RestoredStore};
 use super::{FromArchive, NotStarted, Pass, Startup, advice, bootstrap, first_run};
-use crate::config::ConfigError;
+use crate::config::{Bootstrap, ConfigError};
 use crate::metrics;
 use crate::node::repair::fetching::Fetcher;
 use crate::node::repair::records::{self, Repaired};
@@ -117,9 +117,13 @@ impl Startup {
             return Ok(None);
         };
 
+        let new = Bootstrap {
+            identity: member.identity,
+            members: member.members.clone(),
+        };
         // Ask the peers last, because they may have begun the line a moment ago.
         if let Some(reason) = doubt?
-            && !bootstrap::is_late_founder(&self.config, member).await?
+            && !bootstrap::is_late_founder(&self.config, &new).await?
         {
             if !self.mode.owns_process() {
                 return Err(ConfigError::Invalid(reason).into());

@@ -44,15 +44,8 @@ pub(super) async fn plan(config: &Config) -> Result<NewMember, StartError> {
 }
 
 /// Whether the other initial members have already served without this one, which then gets their data.
-pub(super) async fn is_late_founder(
-    config: &Config,
-    member: &NewMember,
-) -> Result<bool, StartError> {
-    let new = Bootstrap {
-        identity: member.identity,
-        members: member.members.clone(),
-    };
-    let peers = check_initial_members(config, &new).await?;
+pub(super) async fn is_late_founder(config: &Config, new: &Bootstrap) -> Result<bool, StartError> {
+    let peers = check_initial_members(config, new).await?;
     // A member publishes its client URLs, which needs a quorum.
     let mut listed = peers.iter().flat_map(|peer| &peer.members);
     Ok(listed.any(|member| !member.client_ur_ls.is_empty()))

@@ -5,19 +5,21 @@
 
 use super::bootstrap;
 use crate::archive::EarlierLine;
-use crate::config::Config;
+use crate::config::{Bootstrap, Config};
 use crate::node::discovery::initial_cluster;
 use crate::node::side_runtime::SideRuntime;
 use crate::node::{StartError, archiving};
 
 /// Like [`doubt`], for a founder that is about to restore a snapshot, which may be older than the
 /// archive. `None` also if the other founders have just begun the line.
-pub(crate) async fn doubt_of_snapshot(config: &Config) -> Result<Option<String>, StartError> {
+pub(crate) async fn doubt_of_snapshot(
+    config: &Config,
+    new: &Bootstrap,
+) -> Result<Option<String>, StartError> {
     let Some(reason) = doubt(config).await? else {
         return Ok(None);
     };
-    let member = bootstrap::plan(config).await?;
-    let is_late = bootstrap::is_late_founder(config, &member).await?;
+    let is_late = bootstrap::is_late_founder(config, new).await?;
     Ok((!is_late).then_some(reason))
 }
 
