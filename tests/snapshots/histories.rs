@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use stele::proto::client::etcdserverpb::MoveLeaderRequest;
 use tempfile::TempDir;
 
 use crate::differing::{add_arguments, log_of, stop_all, wait_for_log};
@@ -219,6 +220,31 @@ async fn a_replaced_member_changes_nothing_about_the_two_sides() {
         cluster.servers[0].client().put("still", "writable").await;
         assert_quarantined(local_value(&cluster.servers[2], "key").await);
     }
+}
+
+/// The new cluster is idle, so it never reaches the entries at which the hashes could be compared.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_survivor_without_an_id_stops_if_it_is_ahead_of_the_wiped_majority() {
+    let mut cluster = Cluster::start(&[Program::Stele; 3], settings()).await;
+    put_often(&cluster.servers[2], "old", 100).await;
+    stop_all(&mut cluster).await;
+    remove_history_id(&cluster.servers[2]);
+    replace_majority(&mut cluster, None).await;
+    // Otherwise the survivor's higher term could win it an election.
+    for leader in [0, 1, 0, 1, 0, 1] {
+        let target_id = cluster.id(leader, &cluster.servers[leader].client()).await;
+        let request = MoveLeaderRequest { target_id };
+        let wait = Wait::until("the leadership has moved");
+        while let Err(status) = cluster.ask(leader, request).await {
+            let moved = cluster.ask(1 - leader, request).await;
+            wait.again((status, moved)).await;
+        }
+    }
+
+    let survivor = &mut cluster.servers[2];
+    survivor.spawn();
+    wait_for_log(survivor, "more committed entries than the leader").await;
+    assert!(!survivor.wait_for_exit().await.unwrap().success());
 }
 
 /// Without an id the survivor is not refused, and the majority has trimmed its log.

@@ -129,6 +129,15 @@ pub(crate) struct MemberReport {
     pub(crate) is_leaving: bool,
     #[serde(default, skip_serializing_if = "HistoryId::is_unknown")]
     pub(crate) history_id: HistoryId,
+    /// Set if the member leads, and has applied all entries of earlier terms.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) leadership: Option<LeaderReport>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct LeaderReport {
+    pub(crate) term: u64,
+    pub(crate) committed_index: u64,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -370,6 +379,7 @@ mod tests {
             space: None,
             is_leaving: false,
             history_id: HistoryId::default(),
+            leadership: None,
         };
         let mut expected = json!({"Member": {
             "cluster_id": 1,

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use super::{MemberData, comparing};
 use crate::cluster::peers::Peers;
 use crate::cluster::peers::requests::{
-    self, BodyOrRefusal, MemberReport, PeerRequest, PeerState, SpaceReport, json,
+    self, BodyOrRefusal, LeaderReport, MemberReport, PeerRequest, PeerState, SpaceReport, json,
 };
 use crate::cluster::peers::transfer::OutgoingSnapshots;
 use crate::cluster::space::StoreLimit;
@@ -99,6 +99,8 @@ fn has_corrupt_alarm(member: &MemberData, member_id: u64) -> bool {
 }
 
 fn report(member: &MemberData, space: SpaceReport) -> MemberReport {
+    // This comes first, so that the commit index is not from before that term.
+    let leader_term = member.consensus.caught_up_leader_term();
     let status = member.consensus.status();
     let serving_state = member.consensus.serving_state();
     MemberReport {
@@ -116,5 +118,9 @@ fn report(member: &MemberData, space: SpaceReport) -> MemberReport {
         space: Some(space),
         is_leaving: member.is_leaving.load(SeqCst),
         history_id: member.published.history_id(),
+        leadership: leader_term.map(|term| LeaderReport {
+            term,
+            committed_index: status.committed_index,
+        }),
     }
 }

@@ -269,6 +269,7 @@ mod tests {
                 space: None,
                 is_leaving: false,
                 history_id: 7.into(),
+                leadership: None,
             };
             change(&mut report);
             let reply = Ok((String::new(), PeerState::Member(report)));

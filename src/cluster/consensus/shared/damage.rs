@@ -24,7 +24,7 @@ pub(in crate::cluster::consensus) struct SharedDamage {
     pub(in crate::cluster::consensus) refused_other_history: Notify,
     /// Notified when a message has a history id, and this member has none.
     pub(in crate::cluster::consensus) met_history_id: Notify,
-    /// Whether a comparison has named another member, and the archive has not reacted yet.
+    /// Whether a comparison has named a member, and the archive has not reacted yet.
     pub(in crate::cluster::consensus) has_found_wrong_peer: AtomicBool,
     /// Set once a peer's message shows that this member's log was wiped or truncated.
     pub(in crate::cluster::consensus) log_loss: OnceLock<LogLoss>,

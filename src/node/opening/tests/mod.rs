@@ -47,6 +47,7 @@ fn running(cluster_id: u64, has_leader: bool, listed: &[usize]) -> PeerState {
         space: None,
         is_leaving: false,
         history_id: 0.into(),
+        leadership: None,
     })
 }
 

@@ -47,11 +47,15 @@ pub(super) async fn act(member: &MemberData, comparison: &HashComparison, stop: 
         let majority = Vec::from_iter(witnesses);
         containing::mark_wrong(member, WrongData { finding, majority }).await;
     } else {
-        // This member may be the only one that has survived a wipe of the others.
-        let reason = format!("{finding}, which may have another history");
-        error!(reason, advice = histories::CHOICE, "this member stops");
-        stop.stop_member(&reason);
+        stop_as_survivor(stop, &finding);
     }
+}
+
+/// This member may be the only one that has survived a wipe of those that `finding` ends with.
+pub(super) fn stop_as_survivor(stop: &DivergenceStop, finding: &str) {
+    let reason = format!("{finding}, which may have another history");
+    error!(reason, advice = histories::CHOICE, "this member stops");
+    stop.stop_member(&reason);
 }
 
 /// `None` unless all these peers reply.

@@ -139,8 +139,9 @@ impl Comparer {
     }
 
     /// The saved record, or a newer one of a peer.
-    async fn first_record(&self) -> ComparisonRecord {
-        let saved = read_record(&self.member).await;
+    async fn first_record(&mut self) -> ComparisonRecord {
+        self.record = read_record(&self.member).await;
+        let saved = self.record.clone();
         let mut record = saved.unwrap_or_else(|| ComparisonRecord::first(unix_time()));
         self.ask_peers(&mut record).await;
         record
@@ -252,8 +253,7 @@ impl Comparer {
         }
 
         let known = self.record.replace(record.clone()).unwrap_or_default();
-        let mut named = record.differing.difference(&known.differing);
-        if named.any(|id| *id != self.member.identity.member_id) {
+        if record.namings > known.namings {
             self.member.consensus.report_wrong_peer();
         }
 

@@ -21,6 +21,10 @@ pub(super) struct ComparisonRecord {
     pub(super) differing: BTreeSet<u64>,
     /// Whether members differ, and no majority has shown which of them is right.
     pub(super) is_undecided: bool,
+    /// Grows whenever a member is named, and outlasts the finding. So a member that asks only after
+    /// the repair still learns of it.
+    #[serde(default)]
+    pub(super) namings: u64,
 }
 
 /// The result of one comparison.
@@ -53,6 +57,9 @@ impl ComparisonRecord {
     /// Only a comparison of all members begins a new period, or withdraws an earlier finding.
     pub(super) fn add(&mut self, findings: Findings) {
         self.number = self.number.saturating_add(1);
+        if !findings.differing.is_subset(&self.differing) {
+            self.namings = self.namings.saturating_add(1);
+        }
         if findings.is_complete {
             self.complete_at = findings.began_at;
             self.clear_findings();
@@ -79,9 +86,11 @@ impl ComparisonRecord {
         peer.complete_at = now.saturating_sub(peer.age(peer_now));
         let is_due_first = self.number == 0 && peer.complete_at < self.complete_at;
         let wins_tie = is_of_leader || is_due_first;
+        let namings = self.namings.max(peer.namings);
         if peer.number > self.number || (peer.number == self.number && wins_tie) {
             *self = peer;
         }
+        self.namings = namings;
     }
 
     /// Findings end when a member is removed, because the majority may then be another. A comparison
@@ -191,6 +200,22 @@ mod tests {
         assert!(follower.is_due(hour(148), DAY));
     }
 
+    /// The next leader compares only after the repair, and its own record wins.
+    #[test]
+    fn a_naming_reaches_a_member_that_has_never_seen_the_finding() {
+        let mut repaired = ComparisonRecord::first(hour(0));
+        let mut successor = repaired.clone();
+        repaired.add(findings(hour(24), true, &[2]));
+        repaired.add(findings(hour(24), false, &[2]));
+        for _ in 0..2 {
+            successor.add(findings(hour(25), true, &[]));
+        }
+
+        successor.adopt(repaired, false, hour(25), hour(25));
+        assert!(successor.differing.is_empty());
+        assert_eq!(successor.namings, 1);
+    }
+
     #[test]
     fn a_new_member_does_not_postpone_the_comparison() {
         let old = ComparisonRecord::first(hour(100));
@@ -238,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_record_keeps_its_json() {
-        let json = r#"{"number":1,"complete_at":{"secs":3600,"nanos":0},"witnesses":[1,2,3],"differing":[2],"is_undecided":false}"#;
+        let json = r#"{"number":1,"complete_at":{"secs":3600,"nanos":0},"witnesses":[1,2,3],"differing":[2],"is_undecided":false,"namings":1}"#;
         let mut record = ComparisonRecord::default();
         record.add(findings(hour(1), true, &[2]));
         assert_eq!(serde_json::to_string(&record).unwrap(), json);

@@ -155,6 +155,7 @@ mod tests {
             space: None,
             is_leaving: false,
             history_id: 0.into(),
+            leadership: None,
         }
     }
 

@@ -110,5 +110,6 @@ fn answer(world: &World, host: usize) -> Option<PeerState> {
         space: Some(space_report(world, host)),
         is_leaving: member.is_leaving,
         history_id: 0.into(),
+        leadership: None,
     }))
 }
