@@ -9,6 +9,7 @@ use stele::proto::client::etcdserverpb::{
     Compare, RangeRequest, RequestOp, SnapshotRequest, StatusRequest, TxnRequest,
     WatchCreateRequest, WatchRequest,
 };
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use crate::differing::{
@@ -20,7 +21,7 @@ use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{get_request, put_request};
 use crate::support::rows::{falsify_value, remove_history_id, rename_key};
-use crate::support::wait::Wait;
+use crate::support::wait::{PATIENCE, Wait};
 use crate::support::web::fetch;
 use crate::tools::{Tool, run};
 
@@ -112,7 +113,8 @@ async fn a_wrong_member_serves_nothing_even_after_a_restart() {
     let mut watch = client.stream(WatchRequest { request_union }).await.unwrap();
     assert!(watch.message().await.unwrap().unwrap().created);
     hand_over_to(&cluster, 0).await;
-    assert_quarantined(watch.message().await);
+    let ended = timeout(PATIENCE, watch.message()).await;
+    assert_quarantined(ended.expect("the watch ends"));
 
     let wait = Wait::until("the leadership has moved");
     while cluster.leader().await == 0 {

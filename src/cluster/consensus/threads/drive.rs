@@ -314,7 +314,8 @@ impl Drive {
             published,
             ..
         } = &mut self.parts;
-        let (own, senders) = (published.history_id(), histories::take_from(&mut message));
+        let own = published.history_id();
+        let senders = histories::take_from(&mut message);
         if senders.differs_from(own) {
             shared.damage.refused_other_history.notify_one();
             return;
