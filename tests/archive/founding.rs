@@ -56,7 +56,8 @@ async fn the_snapshot_of_the_first_start_does_not_replace_a_lost_volume() {
         )
         .variable("ETCD_INIT_SNAPSHOT_FILENAME", "db");
     let mut cluster = Cluster::start(&[Program::Stele; 3], settings).await;
-    place.wait_for(1_000_000_001).await;
+    let revision = cluster.root(0).await.put("keys/0", "").await;
+    place.wait_for(revision).await;
     cluster.kill_all();
     for server in &mut cluster.servers {
         server.wipe().unwrap();
