@@ -154,7 +154,7 @@ for value in right wrong; do
     stele put kept $value
     stele snapshot save $value.db
 done
-# restore_differently: restores m3 from another file than its peers, and starts all three.
+# restore_differently: restores m3 from another file than its peers. No member runs afterwards.
 restore_differently() {
     local runbook='Restore a cluster'
     step 2 1 2 3
@@ -162,7 +162,6 @@ restore_differently() {
     step 3 1 2
     cp wrong.db backup.db
     step 3 3
-    step 4 1 2 3
 }
 
 monitor=127.0.0.1:$((first + 6))
@@ -183,6 +182,7 @@ firing() {
 value_of_m3() { ETCDCTL_ENDPOINTS=$(client_url 3) stele get kept; }
 
 restore_differently
+runbook='Restore a cluster' step 4 1 2 3
 await firing SteleTwoHistories 'job="etcd"'
 stele put written meanwhile
 runbook='Replace a member'
@@ -199,6 +199,13 @@ pass 'Members have different histories'
 echo ETCD_STELE_MAX_REPAIRS=0 >>m3/options
 restore_tool=etcdutl
 restore_differently
+# An import is refused if a running peer has other keys, so each member imports alone.
+for machine in 1 2 3; do
+    systemctl start
+    await test -d "m$machine/stele/member.before-stele"
+    systemctl stop
+done
+runbook='Restore a cluster' step 4 1 2 3
 runbook="A member's data differs"
 await grep 'this member is damaged' m3/log
 await firing SteleMemberDataDiffers "member=\"$(etcdctl member list | grep ', m3,' | cut -d , -f 1)\""
