@@ -18,7 +18,7 @@ printf 'FROM %s\n%s\nCOPY docker/entry /usr/local/bin/\n' "$STELE_IMAGE" "$argum
 unset STELE_IMAGE STELE_PROFILE ETCD_INITIAL_CLUSTER_STATE
 # Rename the default image, because the user may have one.
 image=stele-test-clone
-mapfile -t files < <(grep -l STELE_IMAGE docker/*.yaml docker/compose/*.yaml)
+mapfile -t files < <(grep -l STELE_IMAGE docker/*.yaml)
 sed -i "s/STELE_IMAGE:-stele}/STELE_IMAGE:-$image}/" "${files[@]}"
 before_finish() {
     compose down --volumes

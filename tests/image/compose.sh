@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs our image with the files in docker/compose, which were written for other images. Those that were
-# written for etcd's image also run on the target drop-in.
+# Runs our image with the files in the folder compose. They are typical files for etcd's image and for
+# Bitnami's, with our image and with ports on loopback. Those for etcd's image also run on the target drop-in.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 
@@ -21,9 +21,9 @@ run_example() {
     compose down --volumes
 }
 
-for file in docker/compose/*.yaml; do
+for file in tests/image/compose/*.yaml; do
     run_example "$file" "$STELE_IMAGE"
 done
-for file in docker/compose/{flags,milvus,patroni,tls}.yaml; do
+for file in tests/image/compose/{flags,milvus,patroni,tls}.yaml; do
     run_example "$file" "$STELE_DROP_IN_IMAGE"
 done

@@ -17,8 +17,7 @@ export DOCKER_VOLUME_DIRECTORY=$scratch TLS_DIRECTORY=$PWD/tests/data/tls
 
 # The runs below have a project of their own, so the names that users get are only compared.
 names() { env -u COMPOSE_PROJECT_NAME docker compose -f "$1" config | grep -E '^ *name: '; }
-for file in $(cd "$former" && ls compose.yaml docker/{single,cluster,cluster-auto,archive,archive-cluster,faults}.yaml \
-    docker/compose/*.yaml); do
+for file in compose.yaml docker/{single,cluster,cluster-auto,archive,archive-cluster,faults}.yaml; do
     expect "the project and volumes of $file" "$(names "$former/$file")" "$(names "$file")"
 done
 
@@ -49,12 +48,16 @@ upgrade() {
     xargs docker volume rm --force <<<"$volumes" >/dev/null
 }
 
-# faults.yaml and compose/bitnami-cluster.yaml have their data in no volume, with either image.
-for file in compose.yaml docker/{single,cluster,cluster-auto,archive,archive-cluster}.yaml \
-    docker/compose/{apisix,bitnami,flags,milvus,patroni}.yaml; do
+# faults.yaml has its data in no volume, with either image.
+for file in compose.yaml docker/{single,cluster,cluster-auto,archive,archive-cluster}.yaml; do
     upgrade "$former/$file" "$file"
 done
-upgrade {"$former/",}docker/compose/tls.yaml --cacert "$TLS_DIRECTORY/users-ca.pem"
+
+# Files that were written for other images stay the same. bitnami-cluster.yaml has no volume either.
+for file in tests/image/compose/{apisix,bitnami,flags,milvus,patroni}.yaml; do
+    upgrade "$file" "$file"
+done
+upgrade tests/image/compose/tls.yaml{,} --cacert "$TLS_DIRECTORY/users-ca.pem"
 
 # Users' own services, whose data is in the image's anonymous volume.
 service() { printf '%s\n' 'services:' '  etcd:' '    image: ${STELE_IMAGE}' '    ports: ["127.0.0.1:2379:2379"]' "$@"; }

@@ -1,11 +1,10 @@
 # One member, configured with variables and with TLS for clients and peers. The mounted directory
 # has the member's certificate and key, and the CA certificate.
 #
-#   TLS_DIRECTORY=/etc/etcd/tls docker compose -p stele-tls -f docker/compose/tls.yaml up
+#   TLS_DIRECTORY=/etc/etcd/tls docker compose -p stele-tls -f tests/image/compose/tls.yaml up
 services:
   etcd:
     image: ${STELE_IMAGE:-stele}
-    extends: {file: ../image/services.yaml, service: build}
     environment:
       ETCD_NAME: etcd
       ETCD_DATA_DIR: /etcd-data
@@ -21,7 +20,7 @@ services:
       # For etcdctl in the container.
       ETCDCTL_ENDPOINTS: https://localhost:2379
       ETCDCTL_CACERT: /tls/users-ca.pem
-    ports: ["2379:2379"]
+    ports: ["127.0.0.1:2379:2379"]
     volumes:
       - "${TLS_DIRECTORY:-./tls}:/tls:ro"
       - data:/etcd-data

@@ -3,7 +3,6 @@
 services:
   etcd:
     image: ${STELE_IMAGE:-stele}
-    extends: {file: ../image/services.yaml, service: build}
     environment:
       - ETCD_AUTO_COMPACTION_MODE=revision
       - ETCD_AUTO_COMPACTION_RETENTION=1000
@@ -18,4 +17,4 @@ services:
       timeout: 20s
       retries: 3
     ports:
-      - "2379:2379"
+      - "127.0.0.1:2379:2379"

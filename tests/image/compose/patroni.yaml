@@ -2,7 +2,6 @@
 # environment variables, and per-member options through flags.
 x-member: &member
   image: ${STELE_IMAGE:-stele}
-  extends: {file: ../image/services.yaml, service: reuse}
   environment:
     ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
     ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
@@ -14,9 +13,8 @@ x-member: &member
 services:
   etcd1:
     <<: *member
-    extends: {file: ../image/services.yaml, service: build}
     command: etcd --name etcd1 --initial-advertise-peer-urls http://etcd1:2380 --advertise-client-urls http://etcd1:2379
-    ports: ["2379:2379"]
+    ports: ["127.0.0.1:2379:2379"]
   etcd2:
     <<: *member
     command: etcd --name etcd2 --initial-advertise-peer-urls http://etcd2:2380 --advertise-client-urls http://etcd2:2379

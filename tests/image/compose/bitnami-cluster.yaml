@@ -1,10 +1,9 @@
 # Three members, configured with Bitnami's variables.
 #
-#   docker compose -p stele-bitnami-cluster -f docker/compose/bitnami-cluster.yaml up
+#   docker compose -p stele-bitnami-cluster -f tests/image/compose/bitnami-cluster.yaml up
 services:
   etcd1:
     image: ${STELE_IMAGE:-stele}
-    extends: {file: ../image/services.yaml, service: build}
     environment:
       - ALLOW_NONE_AUTHENTICATION=yes
       - ETCD_NAME=etcd1
@@ -16,10 +15,9 @@ services:
       - ETCD_INITIAL_CLUSTER=etcd1=http://etcd1:2380,etcd2=http://etcd2:2380,etcd3=http://etcd3:2380
       - ETCD_INITIAL_CLUSTER_STATE=new
     ports:
-      - 2379:2379
+      - "127.0.0.1:2379:2379"
   etcd2:
     image: ${STELE_IMAGE:-stele}
-    extends: {file: ../image/services.yaml, service: reuse}
     environment:
       - ALLOW_NONE_AUTHENTICATION=yes
       - ETCD_NAME=etcd2
@@ -32,7 +30,6 @@ services:
       - ETCD_INITIAL_CLUSTER_STATE=new
   etcd3:
     image: ${STELE_IMAGE:-stele}
-    extends: {file: ../image/services.yaml, service: reuse}
     environment:
       - ALLOW_NONE_AUTHENTICATION=yes
       - ETCD_NAME=etcd3

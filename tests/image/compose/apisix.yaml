@@ -3,7 +3,6 @@
 services:
   etcd:
     image: ${STELE_IMAGE:-stele}
-    extends: {file: ../image/services.yaml, service: build}
     restart: always
     volumes:
       - etcd_data:/bitnami/etcd
@@ -13,7 +12,7 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: "http://etcd:2379"
       ETCD_LISTEN_CLIENT_URLS: "http://0.0.0.0:2379"
     ports:
-      - "2379:2379/tcp"
+      - "127.0.0.1:2379:2379/tcp"
 
 volumes:
   etcd_data:
