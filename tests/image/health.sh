@@ -43,8 +43,7 @@ expect_check 'without /dev/shm' 'http://.* is healthy' --ipc none --read-only "$
 expect 'the probe of a pod without a member' 1 \
     "$(docker run --rm "$STELE_IMAGE" /opt/bitnami/scripts/etcd/healthcheck.sh || echo $?)"
 
-# Compose puts its containers on such a network. They start first, so that they are past the grace
-# time when the container on the default network is.
+# Compose puts its containers on such a network.
 network=$(docker network create --label "$label" "stele-test-$$")
 alone=(etcd --initial-cluster 'default=http://localhost:2380,absent=http://localhost:2381')
 start --network "$network" --name "stele-test_waiting_$$" --hostname other "$STELE_IMAGE" "${alone[@]}"
@@ -52,9 +51,10 @@ waiting=$container
 start --network "$network" "$STELE_IMAGE" etcd --quota-backend-bytes 1
 full=$container
 start "$STELE_IMAGE" "${alone[@]}"
-in_time 'no majority, on the default network' last_check_is "$container" '0 .*may be a Swarm task'
-expect 'no majority, for the command' 1 "$(docker exec "$container" stele healthcheck --if-member || echo $?)"
+in_time 'no majority, on the default network' last_check_is "$container" '1 .*does not respond within'
 in_time 'no majority, as under Compose' last_check_is "$waiting" '1 .*does not respond within'
+docker network disconnect "$network" "$waiting"
+expect 'no majority, and cut off from the network' 1 "$(docker exec "$waiting" default-healthcheck >&2 || echo $?)"
 wait_until_healthy "$full"
 expect 'a put over the quota' 1 "$(docker exec "$full" etcdctl put a b 2>/dev/null || echo $?)"
 in_time 'an alarm, as under Compose' last_check_is "$full" '1 .*is unhealthy'

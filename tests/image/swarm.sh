@@ -16,7 +16,8 @@ before_finish() {
 members=(one two three)
 docker network create --driver overlay peers >/dev/null
 for member in "${members[@]}"; do
-    # dnsrr needs no IPVS in the kernel. --dns keeps queries for unpublished names in the container.
+    # dnsrr needs no IPVS in the kernel. --dns keeps queries for unpublished names in the container,
+    # where no server answers them.
     docker service create --detach --no-resolve-image --name "$member" --container-label "$label" \
         --network peers --endpoint-mode dnsrr --dns 127.0.0.1 \
         --mount "source=$(docker volume create --label "$label" "stele-test-$$-$member"),target=/etcd-data" \
