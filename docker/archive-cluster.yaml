@@ -2,6 +2,7 @@
 # S3 server to try it with. In production, the bucket belongs on other machines than the cluster.
 #
 #   export COMPOSE_FILE=docker/archive-cluster.yaml COMPOSE_PROJECT_NAME=archived
+#   export S3_SECRET=$(openssl rand -hex 16)
 #   docker compose up --detach
 #   etcdctl put greeting hello
 #   docker compose rm --stop --force stele1 stele2 stele3
@@ -10,7 +11,7 @@
 #   etcdctl get greeting    # a minute later
 #
 # Before it restores, the first member watches the archive for 30 s to see that no cluster writes it.
-# `docker compose down --volumes` deletes the bucket too. cluster.yaml explains the other settings.
+# `docker compose down --volumes` deletes the bucket too. archive.yaml and cluster.yaml explain the other settings.
 x-member: &member
   image: ${STELE_IMAGE:-stele}
   extends: {file: image/services.yaml, service: reuse}
@@ -36,7 +37,7 @@ x-environment: &environment
   ETCD_STELE_CONSOLE:
   AWS_ENDPOINT_URL: http://s3:9000
   AWS_ACCESS_KEY_ID: stele
-  AWS_SECRET_ACCESS_KEY: ${S3_SECRET:-only-for-trying}
+  AWS_SECRET_ACCESS_KEY: ${S3_SECRET:?set it to a random password for the bucket, of at least 8 characters}
 
 services:
   stele1:

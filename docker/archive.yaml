@@ -1,8 +1,12 @@
 # One member with a continuous backup, and an S3 server to try it with. In production, the bucket
 # belongs on other machines than the cluster.
 #
+#   export S3_SECRET=$(openssl rand -hex 16)
 #   docker compose -p stele-archive -f docker/archive.yaml up --detach
 #   docker compose -p stele-archive -f docker/archive.yaml exec stele stele archive list s3://backup/stele
+#
+# The bucket has all keys, and every program on a Linux host can reach its container. So its password
+# has no default. A later `up` may set another password.
 services:
   stele:
     image: ${STELE_IMAGE:-stele}
@@ -15,7 +19,7 @@ services:
       ETCD_STELE_CONSOLE:
       AWS_ENDPOINT_URL: http://s3:9000
       AWS_ACCESS_KEY_ID: stele
-      AWS_SECRET_ACCESS_KEY: ${S3_SECRET:-only-for-trying}
+      AWS_SECRET_ACCESS_KEY: ${S3_SECRET:?set it to a random password for the bucket, of at least 8 characters}
     ports:
       - "127.0.0.1:2379:2379"
     volumes:
@@ -30,7 +34,7 @@ services:
     entrypoint: [sh, -c, "mkdir -p /data/backup && exec minio server /data"]
     environment:
       MINIO_ROOT_USER: stele
-      MINIO_ROOT_PASSWORD: ${S3_SECRET:-only-for-trying}
+      MINIO_ROOT_PASSWORD: ${S3_SECRET:?set it to a random password for the bucket, of at least 8 characters}
       MINIO_UPDATE: "off"
     healthcheck:
       test: [CMD, mc, ready, local]

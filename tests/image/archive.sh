@@ -54,10 +54,16 @@ lose_everything() {
     in_time 'equal hashes' have_one_hash
 }
 
+for file in docker/archive{,-cluster}.yaml; do
+    expect "$file has no default password" 1 "$(S3_SECRET='' docker compose -f "$file" config &>/dev/null || echo $?)"
+done
+
 yaml=docker/archive.yaml
 compose up -d
 in_time put etcdctl put greeting hello
 in_time 'the archive of one member verifies' verify stele s3://backup/stele
+S3_SECRET=another-password compose up -d
+in_time 'the bucket opens with another password' verify stele s3://backup/stele
 compose down --volumes
 
 yaml=docker/archive-cluster.yaml

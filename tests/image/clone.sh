@@ -52,6 +52,7 @@ expect 'the state in cluster.yaml' 3 "$(services_with $yaml '  ETCD_INITIAL_CLUS
 expect 'the variable overrides auto' 3 \
     "$(ETCD_INITIAL_CLUSTER_STATE=new services_with docker/cluster-auto.yaml '  ETCD_INITIAL_CLUSTER_STATE: new')"
 files+=(docker/cluster-auto.yaml)
+export S3_SECRET=only-for-tests
 
 # Debian 12's own Compose is version 1, which must still be able to read these files.
 command -v docker-compose >/dev/null || install_packages docker-compose

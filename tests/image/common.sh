@@ -14,7 +14,7 @@ remove() { docker rm --force --volumes "$@" >/dev/null; }
 
 # Builds a substitute for MinIO's image, so that no registry is needed. Its `mc` is only the health check.
 make_s3_image() {
-    export S3_IMAGE=stele-test-s3
+    export S3_IMAGE=stele-test-s3 S3_SECRET=only-for-tests
     mkdir "$scratch/s3"
     cp "$(scripts/install-s3.sh)" "$scratch/s3/minio"
     printf '#!/bin/sh\nexec wget -qO- http://127.0.0.1:9000/minio/health/cluster\n' >"$scratch/s3/mc"
