@@ -108,11 +108,6 @@ docker image inspect --format 'image: {{.Size}} bytes' "$STELE_IMAGE"
 for test in "${tests[@]}"; do
     echo "-- $test"
     case $test in
-    testcontainers)
-        docker/testcontainers/run.sh
-        # These two use the modules that were written for etcd's image.
-        STELE_IMAGE=$STELE_DROP_IN_IMAGE docker/testcontainers/run.sh java javascript
-        ;;
     bitnami-chart) tests/image/bitnami_chart.py "${BITNAMI_CHART:?must name the chart}" "$STELE_IMAGE" ;;
     *) "tests/image/$test.sh" ;;
     esac

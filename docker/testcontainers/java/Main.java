@@ -4,6 +4,8 @@ import io.etcd.jetcd.ByteSequence;
 import io.etcd.jetcd.Client;
 import io.etcd.jetcd.launcher.Etcd;
 import io.etcd.jetcd.launcher.EtcdCluster;
+import io.etcd.jetcd.launcher.EtcdContainer;
+import java.util.List;
 
 /** Starts three members with jetcd's launcher, which needs only the image's name. */
 final class Main {
@@ -14,6 +16,10 @@ final class Main {
             System.exit(1);
         });
         EtcdCluster cluster = Etcd.builder().withImage(System.getenv("STELE_IMAGE")).withNodes(3).build();
+        // By default, Testcontainers opens the store to other machines.
+        for (EtcdContainer member : cluster.containers()) {
+            member.setPortBindings(List.of("127.0.0.1::2379", "127.0.0.1::2380"));
+        }
         try (cluster) {
             cluster.start();
             ByteSequence key = ByteSequence.from("greeting", UTF_8);

@@ -3,7 +3,16 @@ import assert from "node:assert/strict";
 import { EtcdContainer } from "@testcontainers/etcd";
 import { Etcd3 } from "etcd3";
 
-const container = await new EtcdContainer(process.env.STELE_IMAGE).start();
+// By default, Testcontainers opens the store to other machines.
+class LoopbackEtcdContainer extends EtcdContainer {
+  async beforeContainerCreated() {
+    for (const [binding] of Object.values(this.hostConfig.PortBindings)) {
+      binding.HostIp = "127.0.0.1";
+    }
+  }
+}
+
+const container = await new LoopbackEtcdContainer(process.env.STELE_IMAGE).start();
 try {
   const client = new Etcd3({ hosts: container.getClientEndpoint() });
   await client.put("greeting").value("hello");
