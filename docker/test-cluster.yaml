@@ -2,10 +2,10 @@
 #
 #   make image
 #   docker compose -f docker/test-cluster.yaml up --wait
-#   docker compose -f docker/test-cluster.yaml down
+#   docker compose -f docker/test-cluster.yaml down --volumes
 #
-# There are no volumes. A member keeps its data in its container, so the data survives `kill` and
-# `start`, and `down` deletes it.
+# Each member has an anonymous volume. So its data survives `kill`, and an `up` that replaces the
+# container. After `down`, the next cluster starts empty.
 #
 # A copy of this file works in any repository, given the image: the target `drop-in` of stele's
 # Dockerfile. Services that you add reach all members at dns:///stele:2379, and single ones at
@@ -14,6 +14,7 @@ name: stele-test-cluster
 
 x-member: &member
   image: ${STELE_DROP_IN_IMAGE:-stele:drop-in}
+  volumes: [/var/lib/etcd]
   healthcheck:
     test: [CMD, stele, healthcheck]
     interval: 1s
@@ -25,7 +26,7 @@ x-environment: &environment
   ETCD_INITIAL_CLUSTER: stele1=http://stele1-peer:2380,stele2=http://stele2-peer:2380,stele3=http://stele3-peer:2380
   # Lets gRPC clients leave a member that cannot serve.
   ETCD_STELE_REPORT_HEALTH: ${ETCD_STELE_REPORT_HEALTH:-true}
-  # Give these a value here before you start the cluster. Without one, they come from your shell.
+  # Give these a value here. Without one, they come from your shell.
   ETCD_STELE_CONSOLE: # `read` or `write` serves http://localhost:2379/console/.
   ETCD_STELE_TAKE_TURNS: # The prefixes of contested keys.
 

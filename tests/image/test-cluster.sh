@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the README's Compose command on a copy of its file in another folder, and prints how long it
-# takes. The members must serve the four calls, survive a kill and a cut, and leave nothing after `down`.
+# takes. The members must serve the four calls, survive a kill and a cut, keep their data when `up` replaces
+# them, and leave nothing after `down --volumes`.
 # A generated client in the same project must keep its counter, its watch and its lease meanwhile.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
@@ -116,11 +117,20 @@ for client in "${clients[@]}"; do
     remove "$client"
 done
 
-compose down
 ETCD_STELE_TAKE_TURNS=/counters/ compose up --wait
 expect 'the prefix of turns' /counters/ "$(compose exec -T stele1 printenv ETCD_STELE_TAKE_TURNS)"
+expect 'the data after a change of an option' cut "$(etcdctl get greeting --print-value-only)"
+compose down --volumes
+expect 'volumes after a change of an option' "$before" "$(everything)"
 
+compose up --wait
+etcdctl put greeting hello
+mapfile -t volumes < <(compose ps --quiet | xargs docker inspect --format '{{range .Mounts}}{{.Name}}{{end}}')
 compose down
+compose up --wait
+expect 'the keys after a plain down' '' "$(etcdctl get '' --prefix)"
+compose down --volumes
+docker volume rm "${volumes[@]}" >/dev/null
 
 # On macOS and Windows, the cluster uses the image that `docker compose up` has built.
 STELE_DROP_IN_IMAGE=$STELE_IMAGE compose up --wait
