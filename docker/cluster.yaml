@@ -1,7 +1,7 @@
-# Three members on ports 2379, 22379 and 32379, each with its data in a named volume.
+# Three members on 127.0.0.1:2379, :22379 and :32379, each with its data in a named volume.
 #
 #   docker compose -p stele-cluster -f docker/cluster.yaml up
-#   etcdctl --endpoints localhost:2379,localhost:22379,localhost:32379 endpoint status --cluster -w table
+#   etcdctl endpoint status --cluster -w table
 #
 # These members start as etcd's do. We recommend cluster-auto.yaml, which adds automatic replacement.
 #
@@ -9,10 +9,14 @@
 # is `docker`, as in other repositories with such a folder, and `down --volumes` can delete their data.
 #
 # Other containers of the project connect to stele1:2379, stele2:2379 and stele3:2379. The members
-# advertise localhost, which suits only the host. If clients in containers discover members, set
-# STELE_ADVERTISE_HOST to an address of the host, or add cluster-internal.yaml.
+# advertise 127.0.0.1, which suits only the host. If clients in containers discover members, add
+# cluster-internal.yaml.
 #
-# `extends` builds the image. Delete it in a copy of this file outside the clone.
+# STELE_PUBLISH_ADDRESS opens the client ports to other machines. The members have no login and no TLS,
+# so first read docs/operate/compose.md.
+#
+# `extends` builds the image. Delete it in a copy of this file outside the clone. For Swarm, delete
+# `ports` too: Swarm ignores their address, and publishes them on all addresses of every node.
 x-member: &member
   image: ${STELE_IMAGE:-stele}
   extends: {file: image/services.yaml, service: reuse}
@@ -43,9 +47,9 @@ services:
       ETCD_NAME: stele1
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele1:2380
       # Advertise the host's port, because `etcdctl --cluster` and clientv3's Sync dial this URL.
-      ETCD_ADVERTISE_CLIENT_URLS: http://${STELE_ADVERTISE_HOST:-localhost}:2379
+      ETCD_ADVERTISE_CLIENT_URLS: http://${STELE_ADVERTISE_HOST:-127.0.0.1}:2379
     ports:
-      - "2379:2379"
+      - "${STELE_PUBLISH_ADDRESS:-127.0.0.1}:2379:2379"
     volumes:
       - data1:/var/lib/etcd
 
@@ -55,9 +59,9 @@ services:
       <<: *environment
       ETCD_NAME: stele2
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele2:2380
-      ETCD_ADVERTISE_CLIENT_URLS: http://${STELE_ADVERTISE_HOST:-localhost}:22379
+      ETCD_ADVERTISE_CLIENT_URLS: http://${STELE_ADVERTISE_HOST:-127.0.0.1}:22379
     ports:
-      - "22379:2379"
+      - "${STELE_PUBLISH_ADDRESS:-127.0.0.1}:22379:2379"
     volumes:
       - data2:/var/lib/etcd
 
@@ -67,9 +71,9 @@ services:
       <<: *environment
       ETCD_NAME: stele3
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele3:2380
-      ETCD_ADVERTISE_CLIENT_URLS: http://${STELE_ADVERTISE_HOST:-localhost}:32379
+      ETCD_ADVERTISE_CLIENT_URLS: http://${STELE_ADVERTISE_HOST:-127.0.0.1}:32379
     ports:
-      - "32379:2379"
+      - "${STELE_PUBLISH_ADDRESS:-127.0.0.1}:32379:2379"
     volumes:
       - data3:/var/lib/etcd
 

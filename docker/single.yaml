@@ -1,11 +1,15 @@
-# One member on port 2379, its data in a named volume.
+# One member on 127.0.0.1:2379, its data in a named volume.
 #
 #   docker compose -p stele-single -f docker/single.yaml up
 #
 # This file sets no `name:`, because users have data in its volume docker_data. Pass -p for a new
 # member: other repositories have a project `docker` too, and `down --volumes` can delete their data.
 #
-# `extends` builds the image. Delete it in a copy of this file outside the clone.
+# STELE_PUBLISH_ADDRESS opens the port to other machines. The member has no login and no TLS, so first
+# read docs/operate/compose.md.
+#
+# `extends` builds the image. Delete it in a copy of this file outside the clone. For Swarm, delete
+# `ports` too: Swarm ignores their address, and publishes them on all addresses of every node.
 services:
   stele:
     image: ${STELE_IMAGE:-stele}
@@ -17,12 +21,12 @@ services:
       - --data-dir=/var/lib/etcd
       - --listen-client-urls=http://0.0.0.0:2379
       # Advertise the host's port, because `etcdctl --cluster` and clientv3's Sync dial this URL.
-      - --advertise-client-urls=http://localhost:2379
+      - --advertise-client-urls=http://${STELE_ADVERTISE_HOST:-127.0.0.1}:2379
     environment:
       # Passed on from your shell. `read` or `write` serves http://localhost:2379/console/.
       ETCD_STELE_CONSOLE:
     ports:
-      - "2379:2379"
+      - "${STELE_PUBLISH_ADDRESS:-127.0.0.1}:2379:2379"
     volumes:
       - data:/var/lib/etcd
     restart: unless-stopped

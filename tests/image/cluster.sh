@@ -85,15 +85,15 @@ expect 'members' 3 "$(through 32379 member list | grep --count ', started, ')"
 docker/chaos.sh 6
 in_time 'all hold the same after all that' hold_the_same 3
 
-# The members restart with other advertised addresses, and another container discovers them.
+# The members restart with other published and advertised addresses, and another container discovers them.
 beside() {
     docker run --rm --network "${COMPOSE_PROJECT_NAME}_default" "$STELE_IMAGE" \
         etcdctl --endpoints stele1:2379 "$@"
 }
 gateway=$(docker network inspect --format '{{(index .IPAM.Config 0).Gateway}}' "${COMPOSE_PROJECT_NAME}_default")
-STELE_ADVERTISE_HOST=$gateway compose up -d --no-build
+STELE_PUBLISH_ADDRESS=$gateway STELE_ADVERTISE_HOST=$gateway compose up -d --no-build
 in_time "the host's address, from a container" beside endpoint health --cluster
-in_time "the host's address, from the host" through 2379 endpoint health --cluster
+in_time "the host's address, from the host" "$ETCDCTL" --endpoints "$gateway:2379" endpoint health --cluster
 compose -f docker/cluster-internal.yaml up -d --no-build
 in_time 'service names, from a container' beside endpoint health --cluster
 in_time 'service names, and a published port' through 22379 get greeting

@@ -60,6 +60,27 @@ expect 'the console by default' off "$(has_console 2379 || echo off)"
 run_compose_block 2
 for port in 2379 22379 32379; do in_time "the console on port $port" has_console $port; done
 expect 'the data stays' hello "$(etcdctl get greeting --print-value-only)"
+
+published() { compose ps --quiet | xargs -n 1 docker port | sed 's/.* //' | sort | xargs; }
+expect 'the ports by default' '127.0.0.1:22379 127.0.0.1:2379 127.0.0.1:32379' "$(published)"
+etcdctl user add root:secret
+etcdctl user grant-role root root
+etcdctl auth enable
+# A second address of loopback stands in for the host's address.
+commands=$(code_block docs/operate/compose.md 'Connecting from other machines' 1 | sed 's/192\.0\.2\.7/127.0.0.2/g')
+(eval "${commands//-p stele-cluster/-p $COMPOSE_PROJECT_NAME}")
+expect 'the opened ports' '127.0.0.2:22379 127.0.0.2:2379 127.0.0.2:32379' "$(published)"
+remote() { "$ETCDCTL" --endpoints 127.0.0.2:2379 "$@"; }
+in_time 'a client discovers the opened members' remote --user root:secret endpoint health --cluster
+expect 'no access without a login' 1 "$(remote get greeting 2>&1 | grep --count '^Error: .*user name is empty')"
+
+# host_addresses [VARIABLE=VALUE]: counts the ports of the cluster and its monitoring by their address.
+host_addresses() {
+    env "$@" docker compose -f docker/cluster-auto.yaml -f docker/monitoring.yaml config |
+        sed -n 's/^ *host_ip: //p' | sort | uniq -c | xargs
+}
+expect 'monitoring stays closed' '3 0.0.0.0 2 127.0.0.1' "$(host_addresses STELE_PUBLISH_ADDRESS=0.0.0.0)"
+expect 'an advertised name opens nothing' '5 127.0.0.1' "$(host_addresses STELE_ADVERTISE_HOST=db.example)"
 compose down --volumes
 
 yaml=docker/single.yaml

@@ -7,6 +7,7 @@ yaml=docker/single.yaml
 compose up -d
 container=$(compose ps -q stele)
 wait_until_healthy "$container"
+expect 'the published ports' '2379/tcp -> 127.0.0.1:2379' "$(docker port "$container")"
 expect put OK "$(etcdctl put greeting hello)"
 expect get $'greeting\nhello' "$(etcdctl get greeting)"
 etcdctl endpoint health

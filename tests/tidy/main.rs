@@ -14,6 +14,7 @@ mod cycles;
 mod ignored;
 mod imports;
 mod manual;
+mod ports;
 mod processes;
 mod released;
 mod source;
