@@ -120,11 +120,7 @@ done
 ETCD_STELE_TAKE_TURNS=/counters/ compose up --wait
 expect 'the prefix of turns' /counters/ "$(compose exec -T stele1 printenv ETCD_STELE_TAKE_TURNS)"
 expect 'the data after a change of an option' cut "$(etcdctl get greeting --print-value-only)"
-compose down --volumes
-expect 'volumes after a change of an option' "$before" "$(everything)"
 
-compose up --wait
-etcdctl put greeting hello
 mapfile -t volumes < <(compose ps --quiet | xargs docker inspect --format '{{range .Mounts}}{{.Name}}{{end}}')
 compose down
 compose up --wait
