@@ -60,7 +60,7 @@ trap finish EXIT
 
 start_daemon "$scratch"
 # All tests expect the daemon's ports here. Inside a container, Testcontainers would look on another host.
-export TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1
+export TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1 TESTCONTAINERS_CONNECTION_MODE=docker_host
 
 # Adds this machine's Rust, Go and CA certificates to the base, as a substitute for Rust's image.
 make_toolchain_image() {
