@@ -1,18 +1,23 @@
 # shellcheck shell=bash
 # Functions for jobs that were written for Bitnami's image, such as the chart's defragmentation job.
 
-# Prints etcdctl's flags for TLS.
+# The password and the certificates reach etcdctl as variables, because flags show in the process list.
+# shellcheck source=docker/etcdctl-login
+source etcdctl-login
+# The jobs' endpoints have no scheme, and then this variable would turn TLS on.
+[[ -n ${ETCD_CERT_FILE:-} || ${ETCD_AUTO_TLS:-} == true ]] || unset ETCDCTL_INSECURE_SKIP_TLS_VERIFY
+
+# Prints etcdctl's remaining flags. Bitnami's chart asks to skip the verification of the server, which
+# is left to etcdctl-login.
 etcdctl_auth_norbac_flags() {
-    local extra=${ETCD_EXTRA_AUTH_FLAGS:-}
-    [[ ${ETCD_AUTO_TLS:-} != true ]] || extra+=" --insecure-transport=false --insecure-skip-tls-verify"
-    echo "${ETCD_CERT_FILE:+--cert=$ETCD_CERT_FILE}" "${ETCD_KEY_FILE:+--key=$ETCD_KEY_FILE}" \
-        "${ETCD_TRUSTED_CA_FILE:+--cacert=$ETCD_TRUSTED_CA_FILE}" "${extra//[,;]/ }"
+    local extra=${ETCD_EXTRA_AUTH_FLAGS:-} flag
+    [[ ${ETCD_AUTO_TLS:-} != true ]] || extra+=" --insecure-transport=false"
+    for flag in ${extra//[,;]/ }; do
+        [[ $flag == --insecure-skip-tls-verify* ]] || printf '%s ' "$flag"
+    done
 }
 
-# Prints etcdctl's flags for TLS and for logging in as root.
-etcdctl_auth_flags() {
-    echo "${ETCD_ROOT_PASSWORD:+--user=root:$ETCD_ROOT_PASSWORD}" "$(etcdctl_auth_norbac_flags)"
-}
+etcdctl_auth_flags() { etcdctl_auth_norbac_flags; }
 
 # Prints HOST:PORT of each pod, separated by commas. The headless service has an address per pod.
 # With the argument `true`, this pod is left out.

@@ -6,8 +6,6 @@ set -euo pipefail
 source /opt/bitnami/scripts/etcd-env.sh
 # shellcheck source=docker/bitnami/libetcd.sh
 source /opt/bitnami/scripts/libetcd.sh
-# shellcheck source=docker/etcdctl-login
-source etcdctl-login
 
 fail() {
     echo "snapshot.sh: $1" >&2

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
 # Checks which members docker/members adds and removes. Scripts stand in for etcdctl and for the name
-# server, so nothing is dialled.
+# server. Then checks, with the real etcdctl and a real server, who gets the password of etcdctl-login.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 source tests/clients/check.sh
+source scripts/servers.sh
 scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
+use_servers "$scratch" 0
+trap 'kill_servers; rm -rf "$scratch"' EXIT
 
 # The cluster has the members in the file `list`, and is down without that file. With the file
 # `no-majority`, a login fails.
@@ -81,4 +83,49 @@ cluster 5
 touch "$scratch/no-majority"
 fails_with "no majority" "their pods must keep running" members job leave db 3
 pass "no pod stops while its member cannot be removed"
+
+cluster 3
+sed -i '2s/http:/https:/' "$scratch/list"
+fails_with "another scheme" "db-1 would listen on $(url 1)" members job leave db 2
+equals "another scheme" "" "$(changes)"
+pass "no upgrade gives a pod another scheme than its member has"
+
+unset -f sleep
+tls=tests/data/tls
+secure=https://127.0.0.1:$(spare_port 0)
+start_server 0 "$STELE_SERVER" --listen-client-urls "$(client_url 0),$secure" \
+    --cert-file $tls/server.pem --key-file $tls/server.pem
+
+# job ENDPOINT [VARIABLE=VALUE]...: calls the server as a job of Bitnami's chart does.
+job() {
+    env -i PATH="$PWD/docker:$PATH" ETCDCTL_ENDPOINTS="$1" "${@:2}" bash -c \
+        '. docker/bitnami/libetcd.sh && set -x && etcdctl $(etcdctl_auth_flags) member list' 2>&1
+}
+# login ENDPOINT [VARIABLE=VALUE]...: calls it as the image's own scripts do.
+login() { env -i PATH="$PWD/docker:$PATH" "${@:2}" sh -c '. etcdctl-login && etcdctl --endpoints "$0" member list' "$1"; }
+certificate_of() { sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' "$tls/$1.pem"; }
+UNKNOWN='signed by unknown authority'
+PASSWORD=ETCD_ROOT_PASSWORD=s3cret
+SKIP=ETCD_EXTRA_AUTH_FLAGS=--insecure-skip-tls-verify
+
+certificate_of stranger >"$scratch/cert.pem"
+fails_with "another certificate" "$UNKNOWN" login "$secure" $PASSWORD ETCD_CERT_FILE="$scratch/cert.pem"
+fails_with "a self-signed certificate" "$UNKNOWN" login "$secure" $PASSWORD ETCD_AUTO_TLS=true
+fails_with "a job that skips verification" "$UNKNOWN" job "$secure" $PASSWORD $SKIP ETCD_CERT_FILE="$scratch/cert.pem"
+pass "an unverified server gets no password"
+
+cp $tls/users-ca.pem "$scratch/ca.crt"
+contains "the secret's CA" started "$(login "$secure" $PASSWORD ETCD_CERT_FILE="$scratch/cert.pem")"
+rm "$scratch/ca.crt"
+certificate_of server >"$scratch/cert.pem"
+contains "a shared certificate" started "$(login "$secure" $PASSWORD ETCD_CERT_FILE="$scratch/cert.pem")"
+contains "the probe, with a key beside the certificate" healthy \
+    "$(env PATH="$PWD/docker:$PATH" $PASSWORD ETCD_CERT_FILE=$tls/server.pem healthcheck "$(spare_port 0)")"
+contains "no password" started "$(job "${secure#*://}" $SKIP ETCD_AUTO_TLS=true)"
+contains "no password and no TLS" started "$(job "127.0.0.1:$(client_port 0)")"
+pass "the scripts reach their own cluster"
+
+trace=$(job "127.0.0.1:$(client_port 0)" $PASSWORD)
+equals "the job's command line" "+ etcdctl member list" "$(grep '^+ etcdctl ' <<<"$trace")"
+pass "the process list shows no password"
 echo "members: $passed passed, 0 failed"
