@@ -58,8 +58,9 @@ auth:
     signMethod: RS256
     ttl: 10m
   # TLS for clients, from a secret with these files.
-  client: &tls
+  client:
     secureTransport: false
+    # In place of existingSecret, generate a CA and a certificate.
     useAutoTLS: false
     existingSecret: ""
     # Whether clients need a certificate.
@@ -67,8 +68,19 @@ auth:
     certFilename: cert.pem
     certKeyFilename: key.pem
     caFilename: ""
-  # TLS between members.
-  peer: *tls
+  # TLS between members; see docs/operate/helm-security.md.
+  peer:
+    # true or false. If empty, a new release gets TLS, and an existing one stays as it is.
+    secureTransport: ""
+    # Each member makes its own certificate, and admits any caller.
+    useAutoTLS: false
+    # If empty, a CA and a certificate are generated, and members always verify each other. The
+    # values below are then ignored.
+    existingSecret: ""
+    enableAuthentication: true
+    certFilename: cert.pem
+    certKeyFilename: key.pem
+    caFilename: ""
 
 autoCompactionMode: ""
 autoCompactionRetention: ""
@@ -110,12 +122,20 @@ service:
   type: ClusterIP
   ports:
     client: 2379
+    # Ignored. Only the headless Service has the peer port.
     peer: 2380
   nodePorts:
     client: ""
   annotations: {}
   headless:
     annotations: {}
+
+# Opens the peer port only to the members' pods.
+networkPolicy:
+  enabled: true
+  # true opens all other ports to everyone, whatever other policies say. false leaves them to your own
+  # policies. Empty means true, but is an error if another NetworkPolicy selects the pods.
+  allowExternal: ""
 
 persistence:
   enabled: true

@@ -1,4 +1,4 @@
-"""A cluster of three nodes for the chart's pods, with Services, DNS and local volumes."""
+"""A cluster of three nodes for the chart's pods, with Services, DNS, NetworkPolicies and local volumes."""
 
 from pathlib import Path
 
@@ -7,12 +7,14 @@ from nodes import Node, start_nodes
 from servers import Processes
 from traffic import Api
 
-# A volume is not reused, and all scenarios together claim about 70.
-VOLUMES_PER_NODE = 40
+# A volume is not reused, and all scenarios together claim about 100.
+VOLUMES_PER_NODE = 50
 # This annotation of a namespace lists the pods that must stay pending.
 HELD = "held"
 # kubeadm does not cache the cluster's own names, but other installers do.
 CACHED_NAMESPACE = "dns-cache"
+# The kernel's queue in which the first packet of each connection waits for the NetworkPolicies.
+POLICY_QUEUE = 100
 COREFILE = f""". {{
     kubernetes cluster.local in-addr.arpa {{
         kubeconfig /shared/admin.conf
@@ -31,7 +33,7 @@ class Cluster:
         self.nodes = start_nodes(self.processes, cgroup)
         for node in self.nodes:
             node.install(version)
-            for tag in ("latest", "old"):
+            for tag in ("latest", "old", "plain"):
                 names = f"k8s.test/stele:{tag} docker.io/library/stele:{tag}"
                 node.shell(f"ctr --namespace k8s.io images tag {names}")
 
@@ -45,11 +47,30 @@ class Cluster:
         first.start("/shared/coredns", "-conf", "/etc/Corefile")
         for node in self.nodes:
             start_proxy(node)
+            self._enforce_policies(node)
             self._create_volumes(node)
         self._refuse_held_pods()
 
     def connect(self) -> Api:
         return kubeadm.connect(self.nodes[0], self.token)
+
+    def _enforce_policies(self, node: Node) -> None:
+        """The controller finds the API server only as a pod does."""
+        account = "/var/run/secrets/kubernetes.io/serviceaccount"
+        files = f"mkdir -p {account}; cp /etc/kubernetes/pki/ca.crt {account}; cat >{account}/token"
+        node.shell(files, text=self.token)
+        node.start(
+            "env",
+            f"KUBERNETES_SERVICE_HOST={self.nodes[0].address}",
+            f"KUBERNETES_SERVICE_PORT={kubeadm.API_PORT}",
+            "/shared/kube-network-policies",
+            "--disable-nri",
+            "--netfilter-bug-1766-fix=false",
+            f"--nfqueue-id={POLICY_QUEUE}",
+        )
+        # The controller's own rules need CONFIG_NFT_QUEUE, which some kernels lack.
+        to_controller = f"--jump NFQUEUE --queue-num {POLICY_QUEUE}"
+        node.shell(f"iptables --wait --append FORWARD -m conntrack --ctstate NEW {to_controller}")
 
     def _create_volumes(self, node: Node) -> None:
         """They belong to root, so a pod can write only if the kubelet applies its fsGroup."""

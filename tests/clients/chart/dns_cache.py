@@ -2,10 +2,8 @@
 
 import json
 
+from outsider import MAX_FAILED_PUTS
 from release import NAME, ROLLOUT_SECONDS, Release, settings
-
-# A put may fail while its own pod stops. This many in a row find the cluster without a quorum.
-MAX_FAILED_PUTS = 3
 
 
 def restart_behind_cache(release: Release) -> None:

@@ -56,15 +56,15 @@ def parse_options() -> argparse.Namespace:
 
 def run_scenario(options: argparse.Namespace, cluster: Cluster, name: str) -> str:
     begun = time.monotonic()
-    release = Release(name, cluster, options.chart, options.work / "old/docker/helm/etcd")
+    release = Release(name, cluster, options.chart)
     try:
         release.create_namespace()
         SCENARIOS[name](release)
     except (Failure, NotYet) as failure:
         verdict = f"FAILED at '{release.current_step}': {failure}"
-        release.say(verdict)
     else:
         verdict = f"passed in {time.monotonic() - begun:.0f} s"
+    release.say(verdict)
 
     try:
         if verdict.startswith("FAILED"):

@@ -16,6 +16,9 @@ NAME = "db-etcd"
 ROLLOUT_SECONDS = 400
 # Only one scenario has a DNS cache, so the others need not wait for it.
 NO_DELAY = "readinessProbe.initialDelaySeconds=1"
+AUTO = "initialClusterState=auto"
+# The chart's default is a generated password.
+NO_PASSWORD = "auth.rbac.create=false"
 # Logs in with the pod's own variables, and connects to the pod's name.
 ETCDCTL = """. etcdctl-login && exec etcdctl --endpoints "$ETCD_ADVERTISE_CLIENT_URLS" "$@" """
 
@@ -26,12 +29,25 @@ def settings(*values: str) -> list[str]:
     return [f"--set={value}" for value in values]
 
 
+def require_refusal(command: Callable[[], object], reason: str) -> None:
+    """Requires a command of Helm to fail with that reason."""
+    try:
+        command()
+    except Failure as failure:
+        # The text begins with the command, which has the values too.
+        if reason not in str(failure).partition("Error:")[2]:
+            raise
+    else:
+        raise Failure(f"the command passes, and does not say '{reason}'")
+
+
 class Release:
-    def __init__(self, namespace: str, cluster: Cluster, chart: Path, old_chart: Path) -> None:
+    def __init__(self, namespace: str, cluster: Cluster, chart: Path) -> None:
         self.namespace = namespace
         self.cluster = cluster
         self.chart = str(chart)
-        self.old_chart = str(old_chart)
+        self.old_chart = str(cluster.processes.work / "old/docker/helm/etcd")
+        self.plain_chart = str(cluster.processes.work / "plain/docker/helm/etcd")
         self.api = cluster.connect()
         self.folder = cluster.processes.work / "shared" / namespace
         self.current_step = "start"
@@ -108,6 +124,9 @@ class Release:
 
     def pod(self, number: int) -> Any:
         return self.get(f"pods/{NAME}-{number}")
+
+    def peer_url(self, number: int) -> str:
+        return self.execute(number, ["printenv", "ETCD_INITIAL_ADVERTISE_PEER_URLS"]).strip()
 
     def execute(self, number: int, command: list[str]) -> str:
         """Runs a command in a pod. Raises NotYet if it fails."""

@@ -1,21 +1,23 @@
 """What operators do to a release. `Release.check` follows each step that leaves a cluster running."""
 
+import json
 import secrets
 import subprocess
 from collections.abc import Callable
 from functools import partial
 
+import peers
 from cluster import CACHED_NAMESPACE
 from dns_cache import restart_behind_cache
 from nodes import run
-from release import NAME, Release, settings
+from release import AUTO, NAME, NO_PASSWORD, Release, require_refusal, settings
 from servers import Failure, NotYet
 from values import check_values
 
-AUTO = "initialClusterState=auto"
-# The chart's default is a generated password.
-NO_PASSWORD = "auth.rbac.create=false"
 SELF_SIGNED = "auth.client.secureTransport=true,auth.client.useAutoTLS=true"
+# `helm template` needs these values.
+ALLOW_CLIENTS = "networkPolicy.allowExternal=true"
+OWN_PEER_SECRET = "auth.peer.secureTransport=true,auth.peer.existingSecret=tls"
 
 
 def scale_with_helm(release: Release, *values: str) -> None:
@@ -105,13 +107,7 @@ def shrink_without_majority(release: Release) -> None:
     stopped = {f"{NAME}-0", f"{NAME}-2"}
     release.hold(stopped)
     release.kubectl("delete", "pod", *stopped)
-    try:
-        release.upgrade(1)
-    except Failure as failure:
-        if "pre-upgrade hooks failed" not in str(failure):
-            raise
-    else:
-        raise Failure("the release has shrunk, although its members could not be removed")
+    require_refusal(lambda: release.upgrade(1), "pre-upgrade hooks failed")
     release.step("start the two pods")
     release.hold(set())
     release.check(3)
@@ -179,9 +175,11 @@ def reinstall(release: Release) -> None:
 
 def sync_rendered_objects(release: Release) -> None:
     """Imitates Argo CD, which renders each sync as an installation, and runs the job first."""
+    create_certificate(release)
     for count in (3, 1):
         release.step(f"sync {count} pods")
         values = settings(f"replicaCount={count}", "auth.rbac.rootPassword=secret")
+        values += settings(ALLOW_CLIENTS, OWN_PEER_SECRET)
         template = ["template", "db", release.chart, *values]
         job = release.helm(*template, "--show-only=templates/leave.yaml")
         release.kubectl("create", "--filename=-", text=job)
@@ -197,7 +195,7 @@ def apply_rendered_objects(release: Release) -> None:
     """kubectl applies the job like any other object, and cannot change it later."""
     for tag in ("old", "latest"):
         release.step(f"helm template | kubectl apply, with image.tag={tag}")
-        values = settings(f"image.tag={tag}", NO_PASSWORD)
+        values = settings(f"image.tag={tag}", NO_PASSWORD, ALLOW_CLIENTS, peers.PLAIN)
         objects = release.helm("template", "db", release.chart, *values)
         release.kubectl("apply", "--filename=-", text=objects)
         release.check(1)
@@ -306,8 +304,37 @@ def restore_archive(release: Release) -> None:
     release.check(3)
 
 
+def start_from_snapshot(release: Release) -> None:
+    release.install(1, NO_PASSWORD)
+    release.check(1)
+    release.step("save a snapshot, and delete the cluster")
+    release.etcdctl(0, "snapshot", "save", "/tmp/db")
+    release.kubectl("cp", f"{NAME}-0:/tmp/db", str(release.folder / "db"))
+    release.helm("uninstall", "db")
+    release.kubectl("delete", "pvc,secret", "--selector=app.kubernetes.io/instance=db")
+    release.claims.clear()
+
+    claim_shared_folder(release)
+    source = "startFromSnapshot.existingClaim=shared,startFromSnapshot.snapshotFilename=db"
+    release.install(3, "startFromSnapshot.enabled=true", source)
+    release.check(3)
+
+
+def claim_shared_folder(release: Release) -> None:
+    """Creates the claim `shared` for the release's folder, which all nodes see."""
+    size = {"storage": "1Gi"}
+    common = {"accessModes": ["ReadOnlyMany"], "storageClassName": release.namespace}
+    volume = {**common, "capacity": size, "hostPath": {"path": f"/shared/{release.namespace}"}}
+    claim = {**common, "resources": {"requests": size}}
+    for kind, spec in (("PersistentVolume", volume), ("PersistentVolumeClaim", claim)):
+        item = {"apiVersion": "v1", "kind": kind, "metadata": {"name": "shared"}, "spec": spec}
+        release.kubectl("create", "--filename=-", text=json.dumps(item))
+
+
 # The longest come first, so that the run ends early.
 SCENARIOS: dict[str, Callable[[Release], None]] = {
+    "move-to-tls": peers.move_to_tls,
+    "upgrade-plain": peers.upgrade_plain_release,
     "helm": scale_with_helm,
     "helm-auto": lambda release: scale_with_helm(release, AUTO),
     CACHED_NAMESPACE: restart_behind_cache,
@@ -318,6 +345,8 @@ SCENARIOS: dict[str, Callable[[Release], None]] = {
     "kubectl-auto": lambda release: scale_with_kubectl(release, AUTO),
     "rollback": roll_back,
     "rollback-auto": lambda release: roll_back(release, AUTO),
+    "renewal": peers.renew_certificate,
+    "outsider": peers.refuse_outsider,
     "archive": restore_archive,
     "upgrade": lambda release: upgrade_old_chart(release, 1, "--reset-values"),
     "upgrade-reuse": lambda release: upgrade_old_chart(release, 3, "--reuse-values"),
@@ -325,6 +354,11 @@ SCENARIOS: dict[str, Callable[[Release], None]] = {
     "nospace-tls": lambda release: raise_quota(release, AUTO, SELF_SIGNED),
     "eviction": evict,
     "reinstall": reinstall,
+    "plain-volumes": peers.reinstall_plain_release,
+    "own-policy": peers.keep_own_policy,
+    "domain": peers.correct_cluster_domain,
+    "snapshot": start_from_snapshot,
+    "unprotected": peers.admit_outsider,
     "sync": sync_rendered_objects,
     "apply": apply_rendered_objects,
     "broken": roll_back_a_broken_release,

@@ -1,9 +1,10 @@
 """Checks what the chart renders, without running pods. The API server validates each object."""
 
 import json
+from functools import partial
 from typing import Any
 
-from release import Release, settings
+from release import Release, require_refusal, settings
 from servers import Failure, NotYet
 
 RETENTION = "persistentVolumeClaimRetentionPolicy"
@@ -16,6 +17,7 @@ VARIANTS = [
     "auth.rbac.existingSecret=mine,auth.rbac.existingSecretPasswordKey=p",
     "auth.client.secureTransport=true,auth.client.existingSecret=certs,"
     "auth.client.enableAuthentication=true,auth.peer.secureTransport=true,auth.peer.useAutoTLS=true",
+    "auth.client.secureTransport=true,auth.client.useAutoTLS=true,networkPolicy.allowExternal=false",
     "archive.url=s3://backup/etcd,archive.credentialsSecret=aws,archive.keySecret=archive",
     "startFromSnapshot.enabled=true,startFromSnapshot.existingClaim=old,"
     "startFromSnapshot.snapshotFilename=db",
@@ -27,6 +29,9 @@ VARIANTS = [
 # Values that the chart must refuse, each with a part of its error.
 REFUSALS = {
     "replicaCounts=3": "replicaCounts",
+    "auth.peer.secureTransport=yes": "secureTransport",
+    "networkPolicy.extraIngress[0].from=a": "extraIngress",
+    "extraDeploy[0].kind=NetworkPolicy": "networkPolicy.allowExternal=false",
     "initialClusterState=new": "initialClusterState",
     "initialClusterState=auto,podManagementPolicy=OrderedReady": "podManagementPolicy=Parallel",
     "initialClusterState=auto,startFromSnapshot.enabled=true": "cannot start from a snapshot",
@@ -47,14 +52,7 @@ def check_values(release: Release) -> None:
 
     release.step("refuse wrong values")
     for values, reason in REFUSALS.items():
-        try:
-            release.helm("template", "db", release.chart, *settings(NO_KEY, values))
-        except Failure as failure:
-            # The text begins with the command, which has the values too.
-            if reason not in str(failure).partition("Error:")[2]:
-                raise
-        else:
-            raise Failure(f"the chart accepts {values}")
+        require_refusal(partial(template, release, values), reason)
 
     check_job_settings(release)
     check_chosen_values(release)
@@ -116,9 +114,14 @@ def check_service_links(release: Release) -> None:
             raise Failure(f"with {values}, enableServiceLinks is not {expected}")
 
 
+def template(release: Release, *values: str) -> str:
+    options = ["--is-upgrade", "--dry-run=server", *settings(NO_KEY, *values)]
+    return release.helm("template", "db", release.chart, *options)
+
+
 def render(release: Release, *values: str) -> dict[str, Any]:
     """Returns one object of each kind, with the API server's defaults."""
-    text = release.helm("template", "db", release.chart, "--is-upgrade", *settings(NO_KEY, *values))
+    text = template(release, *values)
     options = ["--dry-run=server", "--validate=strict", "--output=json", "--filename=-"]
     listed = json.loads(release.kubectl("apply", *options, text=text))
     return {item["kind"]: item for item in listed["items"]}

@@ -1,16 +1,22 @@
 #!/usr/bin/env bash
 # Checks what the real `helm template` renders: volumes and root's password stay, members are removed
-# before their pods stop, and neither a probe nor a disruption budget takes the quorum away.
+# before their pods stop, neither a probe nor a disruption budget takes the quorum away, and the peer
+# port is closed. What the chart chooses by looking at a cluster is left to `make chart`.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 source tests/clients/check.sh
 helm=$(scripts/install-helm.sh)
 RETENTION=persistentVolumeClaimRetentionPolicy
+OWN_SECRET=auth.peer.secureTransport=true,auth.peer.existingSecret=mine
+ALLOW_CLIENTS=networkPolicy.allowExternal=true
 
-# render [OPTION]...: prints all objects. Generating the key for tokens would take seconds.
-render() {
+# Generating the key for tokens would take seconds.
+template() {
     env -i KUBECONFIG=/dev/null "$helm" template db docker/helm/etcd --set auth.token.enabled=false "$@"
 }
+
+# render [OPTION]...: prints all objects. Without a cluster, the chart needs these values.
+render() { template --set $OWN_SECRET,$ALLOW_CLIENTS "$@"; }
 
 # object KIND [OPTION]...: prints the objects of that kind.
 object() { render "${@:2}" | awk -v kind="\nkind: $1\n" 'BEGIN { RS = "\n---" } index($0, kind)'; }
@@ -66,4 +72,40 @@ for name in livenessProbe startupProbe; do
     contains $name /proc/net/tcp "$(probe $name --set startupProbe.enabled=true | field command)"
 done
 pass "only readiness needs a quorum"
+
+fails_with "an unknown scheme" auth.peer.secureTransport template --set $ALLOW_CLIENTS,auth.peer.existingSecret=mine
+fails_with "unknown policies" networkPolicy.allowExternal template --set $OWN_SECRET
+fails_with "a new CA for peers" auth.peer.existingSecret render --set auth.peer.existingSecret=
+fails_with "a new CA for clients" auth.client.existingSecret \
+    render --set auth.client.secureTransport=true,auth.client.useAutoTLS=true
+pass "without a cluster, the chart neither guesses nor generates a CA"
+
+# variable NAME [OPTION]...: prints the value of that variable of the members.
+variable() { object StatefulSet "${@:2}" | sed -n "/name: $1\$/{n;p}" | field value; }
+equals "the peers' CA" /opt/etcd/certs/peer/ca.crt "$(variable ETCD_PEER_TRUSTED_CA_FILE)"
+equals "the peers' name" '$(MY_POD_NAME).db-etcd-headless.default.svc.other.test' \
+    "$(variable ETCD_PEER_CERT_ALLOWED_HOSTNAME --set clusterDomain=other.test)"
+equals "names that the user has chosen" "" \
+    "$(variable ETCD_PEER_CERT_ALLOWED_HOSTNAME --set 'extraEnvVars[0].name=ETCD_PEER_CERT_ALLOWED_CN')"
+equals "the job's secrets" "" "$(object Job | field secretName)"
+pass "only the members have a certificate that the peer port accepts"
+
+equals "a release without TLS" http://0.0.0.0:2380 \
+    "$(variable ETCD_LISTEN_PEER_URLS --set auth.peer.secureTransport=false)"
+pass "a release can keep its scheme"
+
+equals "the Services' ports" "client client peer" "$(object Service | field targetPort | xargs)"
+# Prints the ports of each rule in one line, and the components from which the rule admits them.
+rules() {
+    object NetworkPolicy "$@" | sed '1,/ingress:/d' | tr -d '{},' |
+        awk '/^    - / && NR > 1 { print "" } /port:|component:/ { sub(/^[ -]*(app.kubernetes.io.)?/, ""); printf " %s;", $0 }' |
+        cut -c 2-
+}
+equals "the policy" "component: etcd; port: 7000;
+port: 2379; port: 1 endPort: 6999; port: 7001 endPort: 65535;" "$(rules --set containerPorts.peer=7000)"
+equals "beside the user's policies" "component: etcd; port: 2380;
+port: 2379; component: etcd; component: leave;" "$(rules --set networkPolicy.allowExternal=false)"
+equals "values without the switch" "$(rules)" "$(rules --set networkPolicy.enabled=null)"
+equals "no policy" "" "$(object NetworkPolicy --set networkPolicy.enabled=false)"
+pass "only the members reach the peer port, and the other ports stay as they are"
 echo "chart: $passed passed, 0 failed"

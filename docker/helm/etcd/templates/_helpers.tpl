@@ -19,6 +19,11 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/component: etcd
 {{- end }}
 
+{{- define "etcd.jobLabels" -}}
+app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/component: leave
+{{- end }}
+
 {{/* The `metadata` that all objects share. */}}
 {{- define "etcd.metadata" -}}
 namespace: {{ .Release.Namespace }}
@@ -71,17 +76,27 @@ securityContext: {{- omit .Values.containerSecurityContext "enabled" | toYaml | 
 {{ include "etcd.fullname" . }}-headless.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{/* The URL scheme for auth.client or auth.peer. */}}
-{{- define "etcd.scheme" -}}
-{{ if .secureTransport }}https{{ else }}http{{ end }}
+{{/* Whether `lookup` works. A cluster returns even an empty list as an object. */}}
+{{- define "etcd.seesCluster" -}}
+{{ if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}yes{{ end }}
+{{- end }}
+
+{{/* For the values that the chart chooses by what exists in the cluster. */}}
+{{- define "etcd.requireCluster" -}}
+{{- if not (include "etcd.seesCluster" .) }}
+{{- fail `without access to the cluster, as with "helm template" or Argo CD, the chart cannot choose these two values, so set them:
+  auth.peer.secureTransport: for a new release true, with auth.peer.existingSecret; false for a release that has run without TLS between its members
+  networkPolicy.allowExternal: false if policies of your own say who may reach the pods, otherwise true` }}
+{{- end }}
 {{- end }}
 
 {{- define "etcd.initialCluster" -}}
 {{- $name := include "etcd.fullname" . }}
+{{- $scheme := include "etcd.peerTls" . | fromYaml | include "etcd.scheme" }}
 {{- $members := list }}
 {{- range $number := until (int .Values.replicaCount) }}
 {{- $pod := printf "%s-%d" $name $number }}
-{{- $url := printf "%s://%s.%s:%v" (include "etcd.scheme" $.Values.auth.peer) $pod (include "etcd.domain" $) $.Values.containerPorts.peer }}
+{{- $url := printf "%s://%s.%s:%v" $scheme $pod (include "etcd.domain" $) $.Values.containerPorts.peer }}
 {{- $members = append $members (printf "%s=%s" $pod $url) }}
 {{- end }}
 {{- join "," $members }}
@@ -158,58 +173,5 @@ securityContext: {{- omit .Values.containerSecurityContext "enabled" | toYaml | 
 - name: ALLOW_NONE_AUTHENTICATION
   value: {{ .Values.auth.rbac.allowNoneAuthentication | ternary "yes" "no" | quote }}
 {{- end }}
-{{- include "etcd.tlsVariables" (dict "tls" .Values.auth.client "prefix" "ETCD" "directory" "client") }}
-{{- end }}
-
-{{/* Arguments: `tls` (auth.client or auth.peer), the variables' `prefix`, the files' `directory`. */}}
-{{- define "etcd.tlsVariables" -}}
-{{- with .tls }}
-{{- $files := printf "/opt/etcd/certs/%s" $.directory }}
-{{- if and .secureTransport .useAutoTLS }}
-- name: {{ $.prefix }}_AUTO_TLS
-  value: "true"
-{{- else if .secureTransport }}
-- name: {{ $.prefix }}_CERT_FILE
-  value: {{ $files }}/{{ .certFilename }}
-- name: {{ $.prefix }}_KEY_FILE
-  value: {{ $files }}/{{ .certKeyFilename }}
-{{- if .enableAuthentication }}
-- name: {{ $.prefix }}_CLIENT_CERT_AUTH
-  value: "true"
-{{- end }}
-{{- if or .enableAuthentication .caFilename }}
-- name: {{ $.prefix }}_TRUSTED_CA_FILE
-  value: {{ $files }}/{{ default "ca.crt" .caFilename }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{/* Whether auth.client or auth.peer needs certificate files. */}}
-{{- define "etcd.hasFiles" -}}
-{{ if and .secureTransport (not .useAutoTLS) }}yes{{ end }}
-{{- end }}
-
-{{- define "etcd.certificateMounts" -}}
-{{- range $directory, $tls := pick .Values.auth "client" "peer" }}
-{{- if include "etcd.hasFiles" $tls }}
-- name: {{ $directory }}-certificates
-  mountPath: /opt/etcd/certs/{{ $directory }}
-  readOnly: true
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{- define "etcd.certificateVolumes" -}}
-{{- range $directory, $tls := pick .Values.auth "client" "peer" }}
-{{- if include "etcd.hasFiles" $tls }}
-- name: {{ $directory }}-certificates
-  secret:
-    secretName: {{ required (printf "auth.%s.secureTransport needs auth.%s.existingSecret or useAutoTLS" $directory $directory) $tls.existingSecret }}
-    defaultMode: 0440
-    {{- if $.isJob }}
-    optional: true
-    {{- end }}
-{{- end }}
-{{- end }}
+{{- include "etcd.tlsVariables" (dict "tls" (include "etcd.clientTls" . | fromYaml) "prefix" "ETCD" "directory" "client") }}
 {{- end }}

@@ -1,5 +1,6 @@
 {{- /*
 Removes members before their pods stop, because a stopped member still counts towards the quorum size.
+It also stops a change of the peers' scheme, which would cost the quorum.
 With no pod left, all members stay, so that the cluster can start again.
 
 An installation renders the job too: a rollback runs the hooks of the revision that it returns to, and
@@ -10,6 +11,7 @@ an installation, the job's name depends on the values.
 */}}
 {{- if gt (int .Values.replicaCount) 0 }}
 {{- $job := dict "isJob" true "Values" .Values "Release" .Release "Chart" .Chart }}
+{{- $certificates := dict "client" (set (include "etcd.clientTls" . | fromYaml) "isOptional" true) }}
 {{- $name := printf "%s-leave" (include "etcd.fullname" .) }}
 {{- if not .Release.IsUpgrade }}
 {{- $digest := list .Values .Chart.Version .Chart.AppVersion | toJson | sha256sum | trunc 6 }}
@@ -30,9 +32,7 @@ spec:
   ttlSecondsAfterFinished: 86400
   template:
     metadata:
-      labels:
-        app.kubernetes.io/instance: {{ .Release.Name }}
-        app.kubernetes.io/component: leave
+      labels: {{- include "etcd.jobLabels" . | nindent 8 }}
     spec:
       restartPolicy: Never
       serviceAccountName: {{ .Values.serviceAccount.create | ternary "default" (include "etcd.serviceAccount" .) }}
@@ -49,7 +49,7 @@ spec:
           env:
             {{- include "etcd.variables" $job | nindent 12 }}
           volumeMounts:
-            {{- include "etcd.certificateMounts" . | nindent 12 }}
+            {{- include "etcd.certificateMounts" $certificates | nindent 12 }}
       volumes:
-        {{- include "etcd.certificateVolumes" $job | nindent 8 }}
+        {{- include "etcd.certificateVolumes" $certificates | nindent 8 }}
 {{- end }}

@@ -16,9 +16,6 @@ spec:
       {{- with .Values.service.nodePorts.client }}
       nodePort: {{ . }}
       {{- end }}
-    - name: peer
-      port: {{ .Values.service.ports.peer }}
-      targetPort: peer
 ---
 # Gives each pod a DNS name even before it is ready, because members must find each other first.
 apiVersion: v1

@@ -1,4 +1,6 @@
 {{- $name := include "etcd.fullname" . }}
+{{- $peer := include "etcd.peerTls" . | fromYaml }}
+{{- $certificates := dict "client" (include "etcd.clientTls" . | fromYaml) "peer" $peer }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -66,7 +68,16 @@ spec:
           {{- end }}
           env:
             {{- include "etcd.variables" . | nindent 12 }}
-            {{- include "etcd.tlsVariables" (dict "tls" .Values.auth.peer "prefix" "ETCD_PEER" "directory" "peer") | nindent 12 }}
+            {{- include "etcd.tlsVariables" (dict "tls" $peer "prefix" "ETCD_PEER" "directory" "peer") | nindent 12 }}
+            {{- if $peer.isGenerated }}
+            {{- /* The CA has signed nothing else. The check of the caller's address would need reverse DNS. */}}
+            - name: ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION
+              value: "true"
+            {{- else if and (include "etcd.verifiesCallers" $peer) (not (list .Values.extraEnvVars .Values.args | toJson | regexMatch "(?i)peer.cert.allowed")) }}
+            {{- /* A user's CA may sign for clients too. All pods share the certificate, so it names each of them. */}}
+            - name: ETCD_PEER_CERT_ALLOWED_HOSTNAME
+              value: $(MY_POD_NAME).{{ include "etcd.domain" . }}
+            {{- end }}
             - name: ETCD_NAME
               value: $(MY_POD_NAME)
             - name: ETCD_DATA_DIR
@@ -74,9 +85,9 @@ spec:
             - name: ETCD_LISTEN_CLIENT_URLS
               value: {{ include "etcd.scheme" .Values.auth.client }}://0.0.0.0:{{ .Values.containerPorts.client }}
             - name: ETCD_LISTEN_PEER_URLS
-              value: {{ include "etcd.scheme" .Values.auth.peer }}://0.0.0.0:{{ .Values.containerPorts.peer }}
+              value: {{ include "etcd.scheme" $peer }}://0.0.0.0:{{ .Values.containerPorts.peer }}
             - name: ETCD_INITIAL_ADVERTISE_PEER_URLS
-              value: {{ include "etcd.scheme" .Values.auth.peer }}://$(MY_POD_NAME).{{ include "etcd.domain" . }}:{{ .Values.containerPorts.peer }}
+              value: {{ include "etcd.scheme" $peer }}://$(MY_POD_NAME).{{ include "etcd.domain" . }}:{{ .Values.containerPorts.peer }}
             - name: ETCD_INITIAL_CLUSTER_TOKEN
               value: {{ .Values.initialClusterToken }}
             - name: ETCD_INITIAL_CLUSTER_STATE
@@ -168,7 +179,7 @@ spec:
               mountPath: /bitnami/etcd
             - name: tmp
               mountPath: /tmp
-            {{- include "etcd.certificateMounts" . | nindent 12 }}
+            {{- include "etcd.certificateMounts" $certificates | nindent 12 }}
             {{- if include "etcd.hasJwt" . }}
             - name: token
               mountPath: /opt/etcd/certs/token
@@ -189,7 +200,7 @@ spec:
       volumes:
         - name: tmp
           emptyDir: {}
-        {{- include "etcd.certificateVolumes" . | nindent 8 }}
+        {{- include "etcd.certificateVolumes" $certificates | nindent 8 }}
         {{- if include "etcd.hasJwt" . }}
         - name: token
           secret:
