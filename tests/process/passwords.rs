@@ -1,5 +1,5 @@
-//! Tests that a request with only a hash does not set the empty password, and that the log names
-//! each user with an empty password. Also tests that the passwords among the options stay hidden.
+//! Tests that no new user can log in with the empty password, and that the log names each user with
+//! an empty password. Also tests that the passwords among the options stay hidden.
 
 use std::fs;
 
@@ -80,6 +80,36 @@ async fn a_hash_alone_adds_no_user_but_changes_a_password() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_without_a_password_logs_in_only_after_getting_one() {
+    let server = start().await;
+    for name in ["ann", "ben"] {
+        must(&server, "user/add", json!({"name": name})).await;
+    }
+    let request = json!({"name": "ben", "password": "b"});
+    must(&server, "user/changepw", request).await;
+
+    enable_auth(&server).await;
+    assert!(!can_log_in(&server, "ann", "").await);
+    assert!(!can_log_in(&server, "ben", "").await);
+    assert!(can_log_in(&server, "ben", "b").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn authentication_stays_off_while_root_could_not_log_in() {
+    let server = start().await;
+    must(&server, "user/add", json!({"name": "root"})).await;
+    let request = json!({"user": "root", "role": "root"});
+    must(&server, "user/grant", request).await;
+    let refusal = post(&server, "auth/enable", json!({})).await.to_string();
+    assert!(refusal.contains("etcdctl user passwd root"), "{refusal}");
+
+    let request = json!({"name": "root", "password": "a"});
+    must(&server, "user/changepw", request).await;
+    must(&server, "enable", json!({})).await;
+    assert!(can_log_in(&server, "root", "a").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_empty_password_is_logged() {
     let mut server = start().await;
     for name in ["ann", "ben"] {
@@ -88,6 +118,9 @@ async fn each_empty_password_is_logged() {
     let request = json!({"name": "cid", "options": {"no_password": true}});
     must(&server, "user/add", request).await;
     must(&server, "user/changepw", json!({"name": "ben"})).await;
+    // etcd and 0.7.0 store this hash for a user who is added without a password.
+    let request = json!({"name": "ann", "hashedPassword": hash("")});
+    must(&server, "user/changepw", request).await;
 
     enable_auth(&server).await;
     for (name, is_admitted) in [("ann", true), ("ann", true), ("ben", false)] {

@@ -174,8 +174,14 @@ refusals! {
 
 pub(super) const ONLY_HASH: Refusal = Refusal {
     code: Code::InvalidArgument,
-    text: "stele: a new user's hashedPassword is ignored, so the password would be empty; \
+    text: "stele: a new user's hashedPassword is ignored, so the user would have no password; \
            send a password, and then set the hash with UserChangePassword",
+};
+
+pub(super) const ROOT_LACKS_PASSWORD: Refusal = Refusal {
+    code: Code::FailedPrecondition,
+    text: "stele: root's password is empty, so root could not log in; \
+           set one with `etcdctl user passwd root`, and then enable authentication",
 };
 
 pub(super) const NAME_TOO_LONG: Refusal = Refusal {

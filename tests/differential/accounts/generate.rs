@@ -243,7 +243,12 @@ impl Accounts {
             0..14 => Account::UserAdd(AuthUserAddRequest {
                 options: self.options(&name),
                 name,
-                password,
+                // Only etcd would let a new user log in with the empty password.
+                password: if password.is_empty() {
+                    PASSWORD.to_owned()
+                } else {
+                    password
+                },
                 hashed_password: String::new(),
             }),
             14..18 => Account::UserDelete(AuthUserDeleteRequest { name }),

@@ -54,7 +54,7 @@ impl Caller {
     }
 
     /// The user that the client's certificate names (AUT-27).
-    pub(super) fn common_name(&self) -> Option<&str> {
+    pub(in crate::api::rpc) fn common_name(&self) -> Option<&str> {
         let connection = self.connection.as_ref().filter(|_| !self.is_proxied)?;
         connection.common_name.as_deref()
     }

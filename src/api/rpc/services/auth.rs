@@ -56,7 +56,6 @@ macro_rules! changes {
 
 impl AuthService {
     changes! {
-        auth_enable: AuthEnableRequest => AuthEnableResponse, Enable;
         auth_disable: AuthDisableRequest => AuthDisableResponse, Disable;
         user_delete: AuthUserDeleteRequest => AuthUserDeleteResponse, UserDelete;
         user_grant_role: AuthUserGrantRoleRequest => AuthUserGrantRoleResponse, UserGrantRole;
@@ -64,6 +63,26 @@ impl AuthService {
         role_delete: AuthRoleDeleteRequest => AuthRoleDeleteResponse, RoleDelete;
         role_grant_permission: AuthRoleGrantPermissionRequest => AuthRoleGrantPermissionResponse, RoleGrantPermission;
         role_revoke_permission: AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse, RoleRevokePermission;
+    }
+
+    /// Refuses to lock root out. A root that was added without a password can log in only with a
+    /// certificate, so it must have `no_password`, or the caller must show that certificates work.
+    pub(crate) async fn auth_enable(
+        &self,
+        call: Call<pb::AuthEnableRequest>,
+    ) -> Result<pb::AuthEnableResponse> {
+        let Call { caller, message } = call;
+        self.consensus.read_barrier().await?;
+        let has_certificate = caller.common_name().is_some_and(|name| !name.is_empty());
+        if !self.authorizer.permissions().is_enabled() && !has_certificate {
+            let root = self.read(|engine| table::user(engine, ROOT)).await?;
+            let lacks_password =
+                root.is_some_and(|root| root.password.is_empty() && !table::has_no_password(&root));
+            refuse_if(lacks_password, status::ROOT_LACKS_PASSWORD)?;
+        }
+        let change = AuthChangeKind::Enable(message);
+        let header = self.change(&caller, change).await?;
+        Ok(pb::AuthEnableResponse { header })
     }
 
     pub(crate) async fn role_add(
@@ -77,8 +96,9 @@ impl AuthService {
         Ok(pb::AuthRoleAddResponse { header })
     }
 
-    /// Replaces the password with its hash before proposing (AUT-9, AUT-10). A request with only a
-    /// hash is refused. etcd gives that user the empty password.
+    /// Replaces the password with its hash before proposing (AUT-9, AUT-10). Without a password,
+    /// the hash is empty and matches none. etcd lets anybody log in as such a user. A request with
+    /// only a hash is refused, because etcd ignores that hash.
     pub(crate) async fn user_add(
         &self,
         call: Call<pb::AuthUserAddRequest>,
@@ -91,9 +111,10 @@ impl AuthService {
         let has_hash = !message.hashed_password.is_empty();
         refuse_if(is_empty && has_hash, status::ONLY_HASH)?;
 
-        message.hashed_password = match has_password {
-            true => self.hash(&caller, password).await?,
-            false => String::new(),
+        message.hashed_password = if has_password && !is_empty {
+            self.hash(&caller, password).await?
+        } else {
+            String::new()
         };
         let user = excerpt(message.name.as_bytes());
         let change = AuthChangeKind::UserAdd(message);
@@ -103,8 +124,8 @@ impl AuthService {
             tracing::warn!(
                 client = caller.address(),
                 user,
-                "added a user with the empty password, so anybody can log in as that user; \
-                 set one with `etcdctl user passwd`"
+                "added a user with the empty password, so the user cannot log in with any \
+                 password; set one with `etcdctl user passwd`"
             );
         }
         Ok(pb::AuthUserAddResponse { header })
@@ -318,7 +339,7 @@ impl AuthService {
     }
 }
 
-/// Reveals the empty passwords that came from etcd, from a snapshot, or as a hash.
+/// Reveals the empty passwords that came from etcd, from an earlier release, or as a hash.
 fn warn_of_empty_login(caller: &Caller, name: &str) {
     let user = excerpt(name.as_bytes());
     if EMPTY_LOGINS.is_due_for(&user) {
