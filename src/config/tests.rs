@@ -5,6 +5,7 @@ use tracing::Level;
 use super::*;
 use crate::fuzz::fuzz;
 use crate::logging::{AuditClass, LogOutput};
+use crate::net::Origins;
 use crate::net::tls::{SelfMade, Trust};
 
 /// The assignments at the start of a shell command: `ETCD_NAME=a ETCD_LOGGER=zap --flag`.
@@ -67,7 +68,7 @@ fn without_options_everything_has_its_default() {
     assert_eq!(connections.ping_timeout, Duration::from_secs(20));
     assert_eq!(connections.min_ping_interval, Duration::from_secs(5));
     assert_eq!(config.tls, None);
-    assert_eq!(config.access.origins, ["*"]);
+    assert_eq!(config.access.origins, Origins::default());
     assert_eq!(config.access.hosts, ["*"]);
     assert!(config.has_gateway);
     assert_eq!(config.heartbeat, Duration::from_millis(100));
@@ -348,7 +349,8 @@ fn options_are_checked_against_each_other() {
         ),
         (
             "--cors example.com",
-            "--cors: URL scheme must be http, https, unix, or unixs: example.com",
+            "--cors: \"example.com\" is not an origin; give a scheme and a whole host name without \
+             a path, such as https://app.example.com, or loopback, or *",
         ),
         (
             "--auto-tls --self-signed-cert-validity 0",
@@ -516,10 +518,8 @@ fn a_file_replaces_flags_and_variables() {
     );
     let outputs = [LogOutput::Stdout, LogOutput::File("/var/log/stele".into())];
     assert_eq!(config.log.outputs, outputs);
-    assert_eq!(
-        config.access.origins,
-        ["https://a.example:443", "https://b.example:443"]
-    );
+    let origins = ["https://a.example", "https://b.example"].map(String::from);
+    assert_eq!(Ok(config.access.origins), Origins::parse(&origins));
     // The notices are about the unknown key, the unused certificate and the feature gate.
     assert_eq!(config.notices.len(), 3, "{:?}", config.notices);
 

@@ -109,6 +109,7 @@ impl<G: GrpcServer> Port<G> {
         let error = match timeout(HANDSHAKE_LIMIT, handshake).await {
             Ok(Ok(stream)) => {
                 client.is_tls = true;
+                client.has_certificate = stream.get_ref().1.peer_certificates().is_some();
                 client.common_name = tls.common_name(&stream);
                 let limits = self.tls_limits(stream.get_ref().1.negotiated_cipher_suite());
                 return Some((Box::new(stream), client, limits));

@@ -12,6 +12,8 @@ use crate::net::h2::{End, HeldMemory, NEED_CHECK_INTERVAL};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientInfo {
     pub is_tls: bool,
+    /// Whether the client has presented a certificate, even one that names no user.
+    pub has_certificate: bool,
     /// The common name in the client's certificate, or an empty string if it has none. Set only if
     /// certificates authenticate users (`--client-cert-auth`).
     pub common_name: Option<Box<str>>,

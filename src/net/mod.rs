@@ -34,7 +34,7 @@ pub(crate) mod tests;
 pub mod tls;
 mod url;
 
-pub use access::AllowLists;
+pub use access::{AllowLists, Origins};
 pub use axum::Router;
 pub(crate) use extensions::NativeCall;
 pub use extensions::{CallTimeout, ClientInfo, ResponseMemory};

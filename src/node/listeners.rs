@@ -63,7 +63,7 @@ impl Listeners {
     ) {
         self.serving.spawn(listener::serve(
             with_slots(ports, &Slots::for_probes()),
-            PortServices::from_router(web::metrics_router(probes))
+            PortServices::from_router(web::metrics_router(probes, &config.access.origins))
                 .served_by(config.private().http2_server),
             metrics_tls(config),
             config.connections.clone(),

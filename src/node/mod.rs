@@ -290,6 +290,7 @@ impl Node {
             web::peer_grpc_router(peer_grpc),
             web::peer_router(
                 probes.clone(),
+                &config.access.origins,
                 member.responder(&config).into_service(etcd_protocol),
             ),
         );

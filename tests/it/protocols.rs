@@ -290,11 +290,7 @@ async fn check_grpc_web(client: &HttpClient) {
     assert_eq!(response.headers()["access-control-expose-headers"], exposed);
 
     let text = "application/grpc-web-text";
-    let headers = [
-        ("content-type", text),
-        ("accept", text),
-        ("origin", "https://b.example"),
-    ];
+    let headers = [("content-type", text), ("accept", text)];
     let body = BASE64_STANDARD.encode(GET_A);
     let response = client.send("POST", RANGE, &headers, body.as_bytes()).await;
     // Decode four characters at a time, because each chunk has its own base64 padding.
@@ -304,6 +300,10 @@ async fn check_grpc_web(client: &HttpClient) {
         .collect();
     assert!(is_ok(&body), "{response:?}");
     assert_eq!(response.headers().get("access-control-allow-origin"), None);
+
+    let headers = [GRPC_WEB, ("origin", "https://b.example")];
+    let response = client.send("POST", RANGE, &headers, GET_A).await;
+    assert_eq!(response.status(), 403);
 
     let preflight = [
         ORIGIN,

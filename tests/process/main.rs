@@ -28,6 +28,7 @@ mod leader;
 mod leftovers;
 mod log_lines;
 mod metrics;
+mod origins;
 mod overload;
 mod passwords;
 mod progress;

@@ -15,7 +15,7 @@ use super::{Console, Gateway, RouteState, health, paths};
 use crate::limits::tasks;
 use crate::metrics;
 use crate::net::response::{GetOrHead, error, json, not_found};
-use crate::net::{AllowLists, ClientInfo, GrpcChannel, access};
+use crate::net::{AllowLists, ClientInfo, GrpcChannel, Origins, access};
 use crate::proto::JsonMember;
 
 /// The paths of a client listener. Without a gateway there is nothing below
@@ -46,20 +46,22 @@ pub fn router(
     access::guard(access, paths::normalize(router))
 }
 
-pub fn metrics_router(state: RouteState) -> Router {
-    paths::normalize(probes().fallback(async || not_found()).with_state(state))
+pub fn metrics_router(state: RouteState, origins: &Origins) -> Router {
+    let router = probes().fallback(async || not_found()).with_state(state);
+    access::guard_origins(origins, paths::normalize(router))
 }
 
 /// The paths of the peer port. The service `members` handles etcd's HTTP protocol between members.
 /// Members that run stele use gRPC on the same port.
-pub fn peer_router(state: RouteState, members: GrpcChannel) -> Router {
+pub fn peer_router(state: RouteState, origins: &Origins, members: GrpcChannel) -> Router {
     let members = members.map_request(|request: Request| request.map(tonic::body::Body::new));
+    let members = access::refuse_browsers(Router::new().fallback_service(members));
     let router = Router::new()
         .route("/version", any(version))
         .route("/members", any(self::members))
         .fallback_service(members)
         .with_state(state);
-    paths::normalize(router)
+    access::guard_origins(origins, paths::normalize(router))
 }
 
 /// The gRPC services of the peer port. A client that calls any other learns of its mistake.
@@ -67,7 +69,7 @@ pub(crate) fn peer_grpc_router(services: Routes) -> Router {
     const HINT: &str =
         "this port serves only members; use a client port, such as 2379, and not a peer port";
     let refuse = async || Status::unimplemented(HINT).into_http::<axum::body::Body>();
-    services.into_axum_router().fallback(refuse)
+    access::refuse_browsers(services.into_axum_router().fallback(refuse))
 }
 
 fn probes() -> Router<RouteState> {

@@ -297,7 +297,7 @@ mod tests {
             if flag.kind == FlagKind::Duration {
                 let parse = |text| flag.kind.parse(text);
                 assert_eq!(parse(flag.default), parse(default), "{row}");
-            } else if name != "initial-cluster" {
+            } else if !["initial-cluster", "cors"].contains(&name) {
                 assert_eq!(flag.default, default, "{row}");
             }
         }

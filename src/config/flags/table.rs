@@ -258,9 +258,10 @@ flags! {
         SELF_SIGNED_CERT_VALIDITY: u64 = flag("self-signed-cert-validity", "1");
         /// Comma-separated cipher suites to allow with TLS 1.2.
         CIPHER_SUITES: Vec<String> = flag("cipher-suites", "");
-        /// Comma-separated origins from which browsers may send HTTP requests (CORS). The entry
-        /// loopback allows the pages of this machine, and refuses all that are not listed.
-        CORS: Vec<String> = flag("cors", "*");
+        /// Comma-separated origins of the web pages that may call, such as `https://example.com`.
+        /// The entry loopback allows pages on loopback, as does the default. The entry * allows
+        /// all. Only a named origin may use a client certificate.
+        CORS: Vec<String> = flag("cors", "");
         /// Comma-separated values that the Host header of an HTTP request without TLS may have.
         HOST_WHITELIST: Vec<String> = flag("host-whitelist", "*");
         /// Minimum TLS version: TLS1.2 or TLS1.3.

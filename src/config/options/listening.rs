@@ -4,8 +4,7 @@ use crate::api::web::ConsoleMode;
 use crate::config::flags::{self, Key};
 use crate::config::sources::precedence::FlagValues;
 use crate::config::{ConfigError, invalid};
-use crate::net::access::LOOPBACK_ORIGINS;
-use crate::net::{AllowLists, Url, listener};
+use crate::net::{AllowLists, Origins, Url, listener};
 
 /// Where to accept connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,20 +92,10 @@ pub(crate) fn console(values: &FlagValues) -> Result<Option<ConsoleMode>, Config
     }
 }
 
-/// Each CORS origin must be `*`, `loopback` or a URL without a path.
 pub(crate) fn access(values: &FlagValues) -> Result<AllowLists, ConfigError> {
-    let origins = values.get(flags::CORS);
-    for origin in &origins {
-        if origin != "*"
-            && origin != LOOPBACK_ORIGINS
-            && let Err(error) = origin.parse::<Url>()
-        {
-            return invalid(format!("--cors: {error}"));
-        }
-    }
+    let origins = Origins::parse(&values.get(flags::CORS));
     Ok(AllowLists {
-        origins,
+        origins: origins.or_else(|reason| invalid(format!("--cors: {reason}")))?,
         hosts: values.get(flags::HOST_WHITELIST),
-        needs_named_origins: console(values)?.is_some(),
     })
 }

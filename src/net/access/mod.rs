@@ -1,31 +1,36 @@
-//! Checks the origin (`--cors`) and host name (`--host-whitelist`) of HTTP requests.
+//! Keeps web pages out: checks the origin (`--cors`) and host name (`--host-whitelist`) of HTTP
+//! requests, and adds the CORS headers.
 //!
-//! Browsers enforce CORS themselves, based on our response headers. They skip CORS for WebSockets,
-//! so the server checks a WebSocket's origin. The host check prevents DNS rebinding. It applies
-//! only without TLS, since a certificate already proves the server's name. Native gRPC skips both
-//! checks, because browsers cannot send it.
-//!
-//! This follows etcd's `embed/serve.go`, except that etcd has no gRPC-Web and accepts
-//! WebSockets from any origin.
+//! [`origins`] has the rule for pages. The host check and the headers follow etcd's
+//! `embed/serve.go`. The host check applies only without TLS, since a certificate already proves
+//! the server's name. Native gRPC skips both checks: a page can send its content type only over
+//! TLS and after a preflight, which is checked.
 
-use std::net::IpAddr;
+mod origins;
+
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use tracing::info;
 
 use super::ClientInfo;
 use super::response::error;
+use crate::limits::LogLimit;
+pub use origins::Origins;
+use origins::{PageRequest, Verdict};
 
 /// Every gRPC-Web content type starts with this.
 pub(super) const GRPC_WEB: &[u8] = b"application/grpc-web";
 
-/// An entry of the origins. It allows the pages of this machine, and refuses all unlisted ones.
-pub(crate) const LOOPBACK_ORIGINS: &str = "loopback";
+/// The console's files and calls are below this path.
+const CONSOLE: &str = "/console/";
 
+const ANY_ORIGIN: HeaderValue = HeaderValue::from_static("*");
 const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
 const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
 
@@ -39,21 +44,44 @@ const WEB_HEADERS: HeaderValue = HeaderValue::from_static(
 const WEB_EXPOSED: HeaderValue =
     HeaderValue::from_static("grpc-status, grpc-message, grpc-status-details-bin");
 
-/// The allowed origins and hosts. An empty list or the entry `*` allows all.
+/// Any page can cause refusals, so each reason is logged at most once a minute.
+static REFUSALS: LogLimit<60> = LogLimit::new();
+
+/// The allowed origins and hosts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AllowLists {
-    /// Origins as browsers send them, such as `https://example.com`.
-    pub origins: Vec<String>,
-    /// Host names, without ports.
+    pub origins: Origins,
+    /// Host names, without ports. An empty list or the entry `*` allows all.
     pub hosts: Vec<String>,
-    /// If true, cross-origin requests over TLS are refused unless `origins` lists their origin
-    /// explicitly. Console users keep client certificates in their browsers, and a browser presents
-    /// its certificate on behalf of any site.
-    pub needs_named_origins: bool,
 }
 
+/// Guards the paths of a client port.
 pub(crate) fn guard(access: Arc<AllowLists>, router: Router) -> Router {
     router.layer(middleware::from_fn_with_state(access, check))
+}
+
+/// Guards the paths of a metrics or peer port. As in etcd, they have no CORS headers, and answer
+/// under every host name.
+pub(crate) fn guard_origins(origins: &Origins, router: Router) -> Router {
+    let check = async |State(origins): State<Arc<Origins>>, request: Request, next: Next| {
+        if let Some(Verdict::Refused(text)) = judge(&origins, &request) {
+            return refuse(&request, text);
+        }
+        next.run(request).await
+    };
+    let origins = Arc::new(origins.clone());
+    router.layer(middleware::from_fn_with_state(origins, check))
+}
+
+/// Guards the members' protocol, which asks for no login. A page that has rebound its name could
+/// read the raft log with a GET, and such a request has no `Origin`.
+pub(crate) fn refuse_browsers(router: Router) -> Router {
+    router.layer(middleware::from_fn(async |request: Request, next: Next| {
+        if is_from_browser(request.headers()) {
+            return refuse(&request, "This path serves only members, and no browser.");
+        }
+        next.run(request).await
+    }))
 }
 
 pub(crate) fn is_websocket(headers: &HeaderMap) -> bool {
@@ -72,34 +100,24 @@ pub(super) fn is_preflight<B>(request: &Request<B>) -> bool {
 }
 
 async fn check(State(access): State<Arc<AllowLists>>, request: Request, next: Next) -> Response {
-    let client = request.extensions().get::<Arc<ClientInfo>>();
-    let is_tls = client.is_some_and(|client| client.is_tls);
-    if !is_tls && !allows(&access.hosts, host_name(&request)) {
+    let client = client_of(&request);
+    if !client.is_tls && !allows(&access.hosts, host_name(&request)) {
         let text = "The request's Host header is not allowed. To allow this host name, add it to \
                     --host-whitelist.";
         return error(StatusCode::MISDIRECTED_REQUEST, text);
     }
-    if is_tls && access.needs_named_origins && is_unnamed_origin(&access.origins, request.headers())
-    {
-        let text = "Cross-origin requests are refused while the console is on. To allow this \
-                    origin, add it to --cors.";
-        return error(StatusCode::FORBIDDEN, text);
-    }
-    let origin = allowed_origin(&access.origins, request.headers());
-    // A name can be rebound to this server, so only an address shows that a page is our own.
-    let is_own_page =
-        !is_cross_origin(request.headers()) && host_name(&request).parse::<IpAddr>().is_ok();
-    let is_unlisted = origin.is_none() && request.headers().contains_key(header::ORIGIN);
-    if is_unlisted && allows(&access.origins, LOOPBACK_ORIGINS) && !is_own_page {
-        let text =
-            "Only the pages of this machine are allowed. To allow this origin, add it to --cors.";
-        return error(StatusCode::FORBIDDEN, text);
-    }
-    if is_websocket(request.headers()) && origin.is_none() && is_cross_origin(request.headers()) {
-        let text = "WebSocket connections from this origin are not allowed. To allow it, add it \
-                    to --cors.";
-        return error(StatusCode::FORBIDDEN, text);
-    }
+
+    let origins = &access.origins;
+    let origin = match judge(origins, &request) {
+        Some(Verdict::Refused(text)) => return refuse(&request, text),
+        Some(Verdict::OwnPage) => None,
+        _ if origins.has_all() && !client.has_certificate => Some(ANY_ORIGIN),
+        Some(Verdict::Allowed) => request.headers().get(header::ORIGIN).cloned(),
+        // A browser could cache this response, and then hand it to any page.
+        None if is_from_browser(request.headers()) => None,
+        None => (origins.has_all() || origins.is_default()).then_some(ANY_ORIGIN),
+    };
+
     let is_web = is_grpc_web(&request) || asks_for_grpc_web(request.headers());
     // etcd treats every OPTIONS request as a preflight.
     let mut response = if request.method() == Method::OPTIONS {
@@ -120,43 +138,47 @@ async fn check(State(access): State<Arc<AllowLists>>, request: Request, next: Ne
     response
 }
 
+/// Returns `None` if the request names no origin.
+fn judge(origins: &Origins, request: &Request) -> Option<Verdict> {
+    let origin = request.headers().get(header::ORIGIN)?;
+    let client = client_of(request);
+    Some(origins.judge(&PageRequest {
+        origin: origin.to_str().unwrap_or_default(),
+        authority: authority(request),
+        is_tls: client.is_tls,
+        has_certificate: client.has_certificate,
+        is_for_console: request.uri().path().starts_with(CONSOLE) && !is_grpc_web(request),
+    }))
+}
+
+/// Logs the refusal too, because a browser shows its page only that the request has failed.
+fn refuse(request: &Request, text: &'static str) -> Response {
+    if let Some(omitted) = REFUSALS.admit(text, Instant::now()) {
+        let origin = request.headers().get(header::ORIGIN);
+        let origin = origin.and_then(|value| value.to_str().ok());
+        let remote = client_of(request).remote_name();
+        info!(
+            "remote-addr" = remote,
+            origin,
+            reason = text,
+            omitted,
+            "refused a web page"
+        );
+    }
+    error(StatusCode::FORBIDDEN, text)
+}
+
+fn client_of(request: &Request) -> Arc<ClientInfo> {
+    request.extensions().get().cloned().unwrap_or_default()
+}
+
+/// Browsers send `Accept-Language` with every request, and a script cannot remove it.
+fn is_from_browser(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::ORIGIN) || headers.contains_key(header::ACCEPT_LANGUAGE)
+}
+
 fn allows(list: &[String], wanted: &str) -> bool {
     list.is_empty() || list.iter().any(|entry| entry == "*" || entry == wanted)
-}
-
-fn allowed_origin(origins: &[String], headers: &HeaderMap) -> Option<HeaderValue> {
-    if allows(origins, "*") {
-        return Some(HeaderValue::from_static("*"));
-    }
-    let origin = headers.get(header::ORIGIN)?;
-    let text = origin.to_str().ok()?;
-    let is_allowed =
-        allows(origins, text) || (allows(origins, LOOPBACK_ORIGINS) && is_loopback(text));
-    is_allowed.then(|| origin.clone())
-}
-
-fn is_loopback(origin: &str) -> bool {
-    let uri = origin.parse::<http::Uri>().unwrap_or_default();
-    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-    host.rsplit('.').next() == Some("localhost")
-        || host.parse().is_ok_and(|it: IpAddr| it.is_loopback())
-}
-
-/// A request without an `Origin` header is not from a browser, and never counts as cross-origin.
-fn is_cross_origin(headers: &HeaderMap) -> bool {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let origin = text(header::ORIGIN).and_then(|origin| origin.split_once("://"));
-    let is_same = origin.is_some_and(|(_, host)| Some(host) == text(header::HOST));
-    headers.contains_key(header::ORIGIN) && !is_same
-}
-
-/// Whether the request is cross-origin and `origins` does not list its origin. `Sec-Fetch-Site`
-/// identifies our own pages even if the Host header is missing or a proxy has rewritten it.
-fn is_unnamed_origin(origins: &[String], headers: &HeaderMap) -> bool {
-    let has = |name, wanted: &str| headers.get(name).is_some_and(|value| value == wanted);
-    is_cross_origin(headers)
-        && !has("sec-fetch-site", "same-origin")
-        && !origins.iter().any(|origin| has("origin", origin))
 }
 
 /// Whether a preflight asks for the header that all gRPC-Web libraries send.
@@ -169,12 +191,16 @@ fn asks_for_grpc_web(headers: &HeaderMap) -> bool {
         .any(|name| name.trim().eq_ignore_ascii_case("x-grpc-web"))
 }
 
-/// The requested host, without the port and the brackets of an IPv6 address. HTTP/2 has it in
-/// the URI, HTTP/1 in the Host header.
-fn host_name(request: &Request) -> &str {
+/// The requested host and port. HTTP/2 has them in the URI, HTTP/1 in the Host header.
+fn authority(request: &Request) -> &str {
     let in_uri = request.uri().authority().map(http::uri::Authority::as_str);
     let in_header = || request.headers().get(header::HOST)?.to_str().ok();
-    let host = in_uri.or_else(in_header).unwrap_or_default();
+    in_uri.or_else(in_header).unwrap_or_default()
+}
+
+/// The requested host, without the port and the brackets of an IPv6 address.
+fn host_name(request: &Request) -> &str {
+    let host = authority(request);
     match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((address, _)) => address,
         None => host.split_once(':').map_or(host, |(name, _)| name),

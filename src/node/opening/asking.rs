@@ -64,7 +64,8 @@ impl PeerContact {
         let on_caller = move |urls: Vec<String>| survey.lock().add_peer(&urls);
         let service = requests::waiting_service(self.reply.subscribe(), on_caller);
         let state = web::RouteState::new(SERVER_VERSION, STORAGE_VERSION);
-        let services = PortServices::from_router(web::peer_router(state, service));
+        let routes = web::peer_router(state, &config.access.origins, service);
+        let services = PortServices::from_router(routes);
         let ports = bind(config, &config.listen.peer)?;
         self.listeners
             .serve_peers(ports, services, config, &Handle::current());

@@ -1,4 +1,4 @@
-// Modes, logins, certificates, permissions and requests from other sites.
+// Modes, logins, certificates and permissions.
 
 import assert from "node:assert/strict";
 import { inBothSetups, scenario } from "./browser.js";
@@ -64,7 +64,7 @@ scenario("a page of another origin cannot call the console", {}, async ({ page, 
       [server.url + path, { method: "POST", ...options }],
     );
   const body = JSON.stringify(PUT);
-  assert.equal(await send("/v3/maintenance/status", {}), 200, "--cors allows every origin");
+  assert.equal(await send("/v3/maintenance/status", {}), 200, "a page on loopback may call the gateway");
   assert.equal(await send("/console/api/KV.Txn", { body }), 403);
   await assert.rejects(send("/console/api/KV.Txn", { body, headers: { "stele-console": "1" } }), /Failed to fetch/);
   for (const headers of [{}, { "stele-console": "1", "sec-fetch-site": "same-site" }]) {
@@ -72,24 +72,6 @@ scenario("a page of another origin cannot call the console", {}, async ({ page, 
   }
   assert.equal(await server.get("/a/written"), undefined);
 });
-
-scenario(
-  "over TLS, other origins cannot use the browser's certificate on any path",
-  { isSecure: true, flags: ["--cors=*,http://named.test:80"] },
-  async ({ page, server }) => {
-    const status = async (path, method, headers) =>
-      (await page.request.fetch(server.url + path, { method, headers })).status();
-    const origin = server.plainUrl;
-    assert.equal(await status("/v3/auth/status", "POST", {}), 200);
-    assert.equal(await status("/v3/auth/status", "POST", { origin: "http://named.test:80" }), 200);
-    assert.equal(await status("/v3/auth/status", "POST", { origin }), 403);
-    assert.equal(await status("/v3/watch", "GET", { origin, upgrade: "websocket" }), 403);
-    assert.equal(
-      await status("/etcdserverpb.KV/Put", "OPTIONS", { origin, "access-control-request-method": "POST" }),
-      403,
-    );
-  },
-);
 
 scenario("every call of the console checks permissions", { isSecure: true }, async ({ server }) => {
   await server.addUser("ann", { "/a/": "READ" });

@@ -22,9 +22,8 @@ const REQUESTS: &[&str] = &[
 fn fuzzed_heads_are_answered_or_end_the_connection() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let access = AllowLists {
-        origins: vec!["https://a.example".into()],
+        origins: Origins::parse(&["https://a.example".into()]).unwrap(),
         hosts: vec!["a".into()],
-        needs_named_origins: true,
     };
     let state = state(&FakeMember::healthy());
     let routes = router(state, Arc::new(access), Some(gateway()), None);

@@ -10,4 +10,4 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::gateway::tests::{fake_channel, gateway};
 use super::*;
 use crate::net::tests::*;
-use crate::net::{AllowLists, ClientInfo, GrpcChannel, Router, response};
+use crate::net::{AllowLists, ClientInfo, GrpcChannel, Origins, Router, response};

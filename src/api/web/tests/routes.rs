@@ -88,7 +88,8 @@ fn paths(fake: &Arc<FakeMember>) -> Router {
 /// The peer port's paths. etcd's protocol between members is replaced by a stub that returns 404.
 fn peer_paths(fake: &Arc<FakeMember>) -> Router {
     let not_found = async |_| Ok(response::not_found().map(tonic::body::Body::new));
-    peer_router(state(fake), GrpcChannel::new(tower::service_fn(not_found)))
+    let members = GrpcChannel::new(tower::service_fn(not_found));
+    peer_router(state(fake), &Origins::default(), members)
 }
 
 async fn get(router: &Router, path: &str) -> (u16, String) {
@@ -239,7 +240,7 @@ async fn a_member_that_must_read_its_disk_is_alive() {
 
 #[tokio::test]
 async fn a_member_that_starts_is_not_healthy() {
-    let router = metrics_router(starting());
+    let router = metrics_router(starting(), &Origins::default());
     assert_eq!(get(&router, "/health").await.0, 503);
     let livez = "[-]serializable_read failed: the member is starting\n\n";
     check(&router, "/livez", 503, livez).await;
@@ -269,9 +270,8 @@ async fn version_metrics_and_debug_vars_are_served() {
 async fn origins_and_hosts_are_checked() {
     let fake = FakeMember::healthy();
     let access = AllowLists {
-        origins: vec!["https://a.example".into()],
+        origins: Origins::parse(&["https://a.example".into()]).unwrap(),
         hosts: vec!["good.example".into(), "::1".into()],
-        needs_named_origins: false,
     };
     let router = router(state(&fake), Arc::new(access), None, None);
     let good = ("host", "good.example:2379");
@@ -287,7 +287,7 @@ async fn origins_and_hosts_are_checked() {
     assert_eq!(socket("https://b.example").await, 403);
     assert_eq!(socket("null").await, 403);
     assert_eq!(socket("https://a.example").await, 200);
-    assert_eq!(socket("http://good.example:2379").await, 200);
+    assert_eq!(socket("http://good.example:2379").await, 403);
 }
 
 #[tokio::test]
@@ -363,6 +363,7 @@ async fn paths_with_dots_or_empty_segments_are_redirected() {
     ] {
         check(&router, &format!("/{path}"), 404, NOT_FOUND).await;
     }
-    assert_eq!(get(&metrics_router(state(&fake)), "//health").await.0, 307);
+    let metrics = metrics_router(state(&fake), &Origins::default());
+    assert_eq!(get(&metrics, "//health").await.0, 307);
     assert_eq!(get(&peer_paths(&fake), "//members").await.0, 307);
 }
