@@ -385,7 +385,8 @@ impl ClientOptions {
             (_, Some(password)) => (user.as_str(), password),
             (None, None) => {
                 return Err(
-                    "--user needs a password; use --user name:password or --password".to_owned(),
+                    "--user needs a password; set ETCDCTL_PASSWORD, or use --user name:password"
+                        .to_owned(),
                 );
             }
         };

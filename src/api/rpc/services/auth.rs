@@ -66,14 +66,14 @@ impl AuthService {
     }
 
     /// Refuses to lock root out. A root that was added without a password can log in only with a
-    /// certificate, so it must have `no_password`, or the caller must show that certificates work.
+    /// certificate, so it must have `no_password`, or the caller must present that certificate.
     pub(crate) async fn auth_enable(
         &self,
         call: Call<pb::AuthEnableRequest>,
     ) -> Result<pb::AuthEnableResponse> {
         let Call { caller, message } = call;
         self.consensus.read_barrier().await?;
-        let has_certificate = caller.common_name().is_some_and(|name| !name.is_empty());
+        let has_certificate = caller.common_name() == Some(ROOT);
         if !self.authorizer.permissions().is_enabled() && !has_certificate {
             let root = self.read(|engine| table::user(engine, ROOT)).await?;
             let lacks_password =
