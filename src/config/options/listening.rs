@@ -93,7 +93,12 @@ pub(crate) fn console(values: &FlagValues) -> Result<Option<ConsoleMode>, Config
 }
 
 pub(crate) fn access(values: &FlagValues) -> Result<AllowLists, ConfigError> {
-    let origins = Origins::parse(&values.get(flags::CORS));
+    let mut entries = values.get(flags::CORS);
+    // The default address has no other host name, so the console need not answer under one.
+    if entries.is_empty() && !values.is_given(flags::LISTEN_CLIENT_URLS.flag) {
+        entries.push("loopback".to_owned());
+    }
+    let origins = Origins::parse(&entries);
     Ok(AllowLists {
         origins: origins.or_else(|reason| invalid(format!("--cors: {reason}")))?,
         hosts: values.get(flags::HOST_WHITELIST),

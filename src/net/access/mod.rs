@@ -3,8 +3,8 @@
 //!
 //! [`origins`] has the rule for pages. The host check and the headers follow etcd's
 //! `embed/serve.go`. The host check applies only without TLS, since a certificate already proves
-//! the server's name. Native gRPC skips both checks: a page can send its content type only over
-//! TLS and after a preflight, which is checked.
+//! the server's name. Native gRPC skips both checks. Browsers can send it only over TLS, where a
+//! rebound name fails the check of the certificate, and another site needs a preflight.
 
 mod origins;
 
@@ -22,7 +22,7 @@ use super::ClientInfo;
 use super::response::error;
 use crate::limits::LogLimit;
 pub use origins::Origins;
-use origins::{PageRequest, Verdict};
+use origins::{PageAccess, PageRequest};
 
 /// Every gRPC-Web content type starts with this.
 pub(super) const GRPC_WEB: &[u8] = b"application/grpc-web";
@@ -64,7 +64,7 @@ pub(crate) fn guard(access: Arc<AllowLists>, router: Router) -> Router {
 /// under every host name.
 pub(crate) fn guard_origins(origins: &Origins, router: Router) -> Router {
     let check = async |State(origins): State<Arc<Origins>>, request: Request, next: Next| {
-        if let Some(Verdict::Refused(text)) = judge(&origins, &request) {
+        if let Some(PageAccess::Refused(text)) = judge(&origins, &request) {
             return refuse(&request, text);
         }
         next.run(request).await
@@ -109,13 +109,13 @@ async fn check(State(access): State<Arc<AllowLists>>, request: Request, next: Ne
 
     let origins = &access.origins;
     let origin = match judge(origins, &request) {
-        Some(Verdict::Refused(text)) => return refuse(&request, text),
-        Some(Verdict::OwnPage) => None,
+        Some(PageAccess::Refused(text)) => return refuse(&request, text),
+        Some(PageAccess::OwnPage) => None,
         _ if origins.has_all() && !client.has_certificate => Some(ANY_ORIGIN),
-        Some(Verdict::Allowed) => request.headers().get(header::ORIGIN).cloned(),
+        Some(PageAccess::Allowed) => request.headers().get(header::ORIGIN).cloned(),
         // A browser could cache this response, and then hand it to any page.
         None if is_from_browser(request.headers()) => None,
-        None => (origins.has_all() || origins.is_default()).then_some(ANY_ORIGIN),
+        None => (origins.has_all() || !origins.has_named()).then_some(ANY_ORIGIN),
     };
 
     let is_web = is_grpc_web(&request) || asks_for_grpc_web(request.headers());
@@ -139,7 +139,7 @@ async fn check(State(access): State<Arc<AllowLists>>, request: Request, next: Ne
 }
 
 /// Returns `None` if the request names no origin.
-fn judge(origins: &Origins, request: &Request) -> Option<Verdict> {
+fn judge(origins: &Origins, request: &Request) -> Option<PageAccess> {
     let origin = request.headers().get(header::ORIGIN)?;
     let client = client_of(request);
     Some(origins.judge(&PageRequest {

@@ -34,7 +34,7 @@ pub(super) struct PageRequest<'a> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum PageAccess {
     /// The page is served, and CORS headers let it read the response.
     Allowed,
     /// The page is served without CORS headers, so it must be the member's own to read anything.
@@ -72,55 +72,57 @@ impl Origins {
         self.has_all
     }
 
-    pub(super) fn is_default(&self) -> bool {
-        *self == Origins::default()
+    pub(super) fn has_named(&self) -> bool {
+        !self.named.is_empty()
     }
 
-    pub(super) fn judge(&self, request: &PageRequest<'_>) -> Verdict {
+    pub(super) fn judge(&self, request: &PageRequest<'_>) -> PageAccess {
         let origin = normalize(request.origin);
         if origin.is_some_and(|origin| self.named.contains(&origin)) {
-            return Verdict::Allowed;
+            return PageAccess::Allowed;
         }
 
         // A browser presents its certificate on behalf of any page, even one on loopback.
         let uri = request.origin.parse::<Uri>().unwrap_or_default();
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let allows_loopback = self.has_loopback || self.is_default();
+        let allows_loopback = self.has_loopback || !self.has_named();
         let is_listed = self.has_all || (allows_loopback && is_loopback(host));
         if is_listed && !request.has_certificate {
-            return Verdict::Allowed;
+            return PageAccess::Allowed;
         }
 
         // Without TLS, the console under a host name looks like a page that has rebound its name.
         // The entry `loopback` refuses both.
         if request.is_for_console && (request.is_tls || !self.has_loopback) {
-            return Verdict::OwnPage;
+            return PageAccess::OwnPage;
         }
         if request.has_certificate {
-            return Verdict::Refused(NOT_NAMED);
+            return PageAccess::Refused(NOT_NAMED);
         }
 
-        // An address cannot be rebound. Some WebSocket libraries send the server's as their origin.
+        // Some WebSocket libraries send the server's URL as their origin.
         let is_same_origin = uri.authority().is_some_and(|it| it == request.authority);
-        if is_same_origin && host.parse::<IpAddr>().is_ok() {
-            return Verdict::OwnPage;
+        let can_be_rebound = host.parse::<IpAddr>().is_err() && !is_loopback(host);
+        if is_same_origin && !can_be_rebound {
+            return PageAccess::OwnPage;
         }
-        Verdict::Refused(NOT_ALLOWED)
+        PageAccess::Refused(NOT_ALLOWED)
     }
 }
 
 /// Writes an origin as browsers do: in lower case, and without the default port or a final slash.
 fn normalize(text: &str) -> Option<String> {
     let uri: Uri = text.to_ascii_lowercase().parse().ok()?;
-    let (scheme, authority) = (uri.scheme_str()?, uri.authority()?.as_str());
-    if uri.path_and_query()? != "/" || authority.contains(['*', '@']) {
+    let (scheme, authority) = (uri.scheme_str()?, uri.authority()?);
+    let host = authority.host();
+    if uri.path_and_query()? != "/" || host.is_empty() || authority.as_str().contains(['*', '@']) {
         return None;
     }
-    let default_port = match scheme {
-        "https" => ":443",
-        _ => ":80",
-    };
-    let authority = authority.strip_suffix(default_port).unwrap_or(authority);
+
+    let default_port = if scheme == "https" { 443 } else { 80 };
+    if authority == host || authority.port_u16()? == default_port {
+        return Some(format!("{scheme}://{host}"));
+    }
     Some(format!("{scheme}://{authority}"))
 }
 
@@ -140,7 +142,7 @@ mod tests {
     }
 
     /// `request` has the origin, the dialled authority, and any of `tls`, `certificate`, `console`.
-    fn judge(list: &str, request: &str) -> Verdict {
+    fn judge(list: &str, request: &str) -> PageAccess {
         let words: Vec<&str> = request.split(' ').collect();
         parse(list).unwrap().judge(&PageRequest {
             origin: words[0],
@@ -159,7 +161,7 @@ mod tests {
             "http://127.0.0.2:80",
             "http://[::1]",
         ] {
-            assert_eq!(judge("", &format!("{origin} db:2379")), Verdict::Allowed);
+            assert_eq!(judge("", &format!("{origin} db:2379")), PageAccess::Allowed);
         }
         for origin in [
             "https://a.example",
@@ -171,23 +173,34 @@ mod tests {
             "null",
             "",
         ] {
-            let verdict = judge("", &format!("{origin} db:2379"));
-            assert_eq!(verdict, Verdict::Refused(NOT_ALLOWED), "{origin}");
+            let access = judge("", &format!("{origin} db:2379"));
+            assert_eq!(access, PageAccess::Refused(NOT_ALLOWED), "{origin}");
         }
     }
 
     #[test]
     fn a_list_replaces_the_default() {
         let local = "http://localhost:3000 localhost:2379";
-        let refused = Verdict::Refused(NOT_ALLOWED);
+        let refused = PageAccess::Refused(NOT_ALLOWED);
         assert_eq!(judge("http://a.example", local), refused);
-        assert_eq!(judge("http://a.example,loopback", local), Verdict::Allowed);
-        assert_eq!(judge("*", "null db:2379"), Verdict::Allowed);
+        assert_eq!(
+            judge("http://a.example,loopback", local),
+            PageAccess::Allowed
+        );
+        assert_eq!(judge("*", "null db:2379"), PageAccess::Allowed);
+    }
+
+    #[test]
+    fn the_servers_own_url_is_accepted_unless_its_name_can_be_rebound() {
+        for host in ["localhost:1", "[::1]:1", "10.0.0.1:1"] {
+            let access = judge("http://a.example", &format!("http://{host} {host}"));
+            assert_eq!(access, PageAccess::OwnPage, "{host}");
+        }
     }
 
     #[test]
     fn only_a_named_origin_may_use_a_client_certificate() {
-        let refused = Verdict::Refused(NOT_NAMED);
+        let refused = PageAccess::Refused(NOT_NAMED);
         for list in ["", "*", "loopback", "*,https://b.example"] {
             for origin in ["https://a.example", "http://localhost", "https://[::1]:1"] {
                 let request = format!("{origin} [::1]:1 tls certificate");
@@ -195,20 +208,20 @@ mod tests {
             }
         }
         let request = "https://b.example db:1 tls certificate";
-        assert_eq!(judge("*,https://b.example", request), Verdict::Allowed);
+        assert_eq!(judge("*,https://b.example", request), PageAccess::Allowed);
     }
 
     #[test]
     fn the_console_works_under_any_name_unless_loopback_is_given() {
         let plain = "http://db:2379 db:2379 console";
-        assert_eq!(judge("", plain), Verdict::OwnPage);
-        assert_eq!(judge("https://a.example", plain), Verdict::OwnPage);
-        assert_eq!(judge("loopback", plain), Verdict::Refused(NOT_ALLOWED));
+        assert_eq!(judge("", plain), PageAccess::OwnPage);
+        assert_eq!(judge("https://a.example", plain), PageAccess::OwnPage);
+        assert_eq!(judge("loopback", plain), PageAccess::Refused(NOT_ALLOWED));
         for request in [
             "https://db:2379 db:2379 console tls certificate",
             "http://10.0.0.1:2379 10.0.0.1:2379 console",
         ] {
-            assert_eq!(judge("loopback", request), Verdict::OwnPage, "{request}");
+            assert_eq!(judge("loopback", request), PageAccess::OwnPage, "{request}");
         }
     }
 
@@ -220,11 +233,11 @@ mod tests {
             "https://a.example/",
             "http://b.example, HTTPS://A.Example",
         ] {
-            let verdict = judge(list, "https://a.example db:2379");
-            assert_eq!(verdict, Verdict::Allowed, "{list}");
+            let access = judge(list, "https://a.example db:2379");
+            assert_eq!(access, PageAccess::Allowed, "{list}");
             for other in ["http://a.example", "https://a.example:4443"] {
-                let verdict = judge(list, &format!("{other} db:2379"));
-                assert_eq!(verdict, Verdict::Refused(NOT_ALLOWED), "{list} {other}");
+                let access = judge(list, &format!("{other} db:2379"));
+                assert_eq!(access, PageAccess::Refused(NOT_ALLOWED), "{list} {other}");
             }
         }
         for list in [
@@ -234,6 +247,7 @@ mod tests {
             "https://*.example",
             "https://a.example/app",
             "https://a.example?x",
+            "https://a.example:99999",
         ] {
             assert!(parse(list).unwrap_err().contains("is not an origin"));
         }
