@@ -42,7 +42,7 @@ macro_rules! with_methods {
                 // And access to the attached keys.
                 Unary "LeaseRevoke" => lease_revoke: User, audit Write, console Never, ["lease/revoke", "kv/lease/revoke"];
                 // And access to any keys it returns.
-                Unary "LeaseTimeToLive" => lease_time_to_live: User, audit Read, console Never, ["lease/timetolive", "kv/lease/timetolive"];
+                Unary "LeaseTimeToLive" => lease_time_to_live: User, audit Read, console Read, ["lease/timetolive", "kv/lease/timetolive"];
                 // And access to the attached keys.
                 Unary "LeaseLeases" => lease_leases: User, audit Read, console Never, ["lease/leases", "kv/lease/leases"];
             }

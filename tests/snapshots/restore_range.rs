@@ -149,7 +149,9 @@ async fn undo_in_console(server: &Server, from: i64, to: i64) -> Value {
     let body = json!({ "differences": differences }).to_string();
     let response = web.send("POST", "/console/api/Console.Restore", &headers, body);
     let body = response.await.unwrap().into_body().collect().await;
-    serde_json::from_slice(&body.unwrap().to_bytes()).unwrap()
+    let mut counts: Value = serde_json::from_slice(&body.unwrap().to_bytes()).unwrap();
+    counts.as_object_mut().unwrap().remove("skipped");
+    counts
 }
 
 async fn start_with_console() -> Server {

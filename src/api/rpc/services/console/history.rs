@@ -12,7 +12,7 @@ use crate::api::rpc::status::{self, log_storage_error};
 use crate::api::undo::{Repair, RepairOutcome};
 use crate::proto::console::{
     ChangesRequest, ChangesResponse, Difference, DifferencesRequest, DifferencesResponse,
-    RestoreRequest, RestoreResponse, VersionsRequest, VersionsResponse,
+    RestoreRequest, RestoreResponse, SkippedKey, VersionsRequest, VersionsResponse,
 };
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
@@ -30,6 +30,16 @@ const PAGE_REVISIONS: usize = 20;
 enum Purpose {
     Show,
     Restore,
+}
+
+/// One page of differences.
+#[derive(Default)]
+struct RepairPage {
+    repairs: Vec<Repair>,
+    /// The number of keys that a restore leaves out, because they have their old state again.
+    already_restored: u64,
+    /// The key at which the next page begins. Empty on the last page.
+    next: Bytes,
 }
 
 impl ConsoleService {
@@ -58,7 +68,7 @@ impl ConsoleService {
         &self,
         call: Call<DifferencesRequest>,
     ) -> Result<DifferencesResponse> {
-        let (repairs, next) = self
+        let RepairPage { repairs, next, .. } = self
             .repairs(&call.caller, call.message, Purpose::Show)
             .await?;
         let difference = |repair: Repair| Difference {
@@ -72,25 +82,27 @@ impl ConsoleService {
 
     pub(crate) async fn restore(&self, call: Call<RestoreRequest>) -> Result<RestoreResponse> {
         let (caller, request) = (call.caller, call.message.differences.unwrap_or_default());
-        let (repairs, next) = self.repairs(&caller, request, Purpose::Restore).await?;
+        let page = self.repairs(&caller, request, Purpose::Restore).await?;
+        let skipped = page.repairs.iter().filter_map(skipped_key).collect();
         let (kv, caller) = (&*self.kv, &caller);
-        let totals = LocalUndo { kv, caller }.run(repairs).await?;
+        let totals = LocalUndo { kv, caller }.run(page.repairs).await?;
         Ok(RestoreResponse {
             put: totals.put,
             deleted: totals.deleted,
             leased: totals.leased,
             changed_meanwhile: totals.changed_meanwhile,
-            next,
+            next: page.next,
+            already_restored: page.already_restored,
+            skipped,
         })
     }
 
-    /// One page of differences, and the key at which the next page begins.
     async fn repairs(
         &self,
         caller: &Caller,
         request: DifferencesRequest,
         purpose: Purpose,
-    ) -> Result<(Vec<Repair>, Bytes)> {
+    ) -> Result<RepairPage> {
         let limit = match purpose {
             Purpose::Show => PAGE_ITEMS,
             Purpose::Restore => RESTORE_KEYS,
@@ -104,10 +116,11 @@ impl ConsoleService {
             let range = KeyRange::new(&request.key, &request.range_end);
             let candidates = view.change_candidates(&range, from, to, limit);
             let candidates = candidates.map_err(log_storage_error)?;
-            let (mut repairs, mut page_bytes, mut read_bytes) = (Vec::new(), 0, 0);
+            let (mut page, mut page_bytes, mut read_bytes) = (RepairPage::default(), 0, 0);
             for key in candidates.keys.into_iter().map(Bytes::from) {
                 if page_bytes > PAGE_BYTES || read_bytes > READ_BYTES {
-                    return Ok((repairs, key));
+                    page.next = key;
+                    return Ok(page);
                 }
                 let (old, new) = (get(view, &key, from)?, get(view, &key, to)?);
                 page_bytes += key.len();
@@ -120,14 +133,29 @@ impl ConsoleService {
                     continue;
                 };
                 if purpose == Purpose::Restore && has_changed_after(view, &key, to)? {
+                    let current = get(view, &key, view.revision())?;
+                    read_bytes += current.as_ref().map_or(0, |kv| kv.value.len());
+                    if Repair::between(old.as_ref(), current.as_ref()).is_none() {
+                        page.already_restored += 1;
+                        continue;
+                    }
                     repair.skip = Some(RepairOutcome::ChangedMeanwhile);
                 }
-                repairs.push(repair);
+                page.repairs.push(repair);
             }
-            Ok((repairs, candidates.next.unwrap_or_default().into()))
+            page.next = candidates.next.unwrap_or_default().into();
+            Ok(page)
         };
         self.read(caller, range, read).await
     }
+}
+
+fn skipped_key(repair: &Repair) -> Option<SkippedKey> {
+    let reason = repair.skip?;
+    Some(SkippedKey {
+        key: repair.key.clone(),
+        is_leased: reason == RepairOutcome::Leased,
+    })
 }
 
 /// A transaction's compare cannot tell this for a key that was put and deleted again.
