@@ -97,6 +97,21 @@ class Tab {
     return this.page.locator(selector).filter({ hasText, visible: true }).first().waitFor();
   }
 
+  /** Waits until no element matches. */
+  seesNo(selector, hasText) {
+    return this.page.locator(selector, { hasText }).first().waitFor({ state: "detached" });
+  }
+
+  /** Waits until the element is inside the window, with nothing drawn over it. */
+  async seesInWindow(hasText, selector) {
+    const element = this.page.locator(selector).filter({ hasText, visible: true }).first();
+    const isOnTop = (element) => {
+      const { x, y, width, height } = element.getBoundingClientRect();
+      return element.contains(document.elementFromPoint(x + width / 2, y + height / 2));
+    };
+    await this.page.waitForFunction(isOnTop, await element.elementHandle());
+  }
+
   texts(selector) {
     return this.page.locator(selector).allTextContents();
   }

@@ -140,7 +140,10 @@ inBothSetups("leases, locks, elections, users and roles", {}, async ({ tab, page
   await tab.open("leases");
   await tab.sees("holder");
   const queues = await tab.texts("[aria-label='Locks and elections'] tbody tr");
-  assert.deepEqual(queues, ["/jobsholder2b2", "waiting, 1 of 11a3", "/primaryholder34db-1"]);
+  assert.deepEqual(
+    queues.map((text) => text.replace(/(1 h 5\d|2 h 0) min/, " TTL ")),
+    ["/jobsholder2b TTL 2", "waiting, 1 of 11a3", "/primaryholder3 TTL 4db-1"],
+  );
   await tab.use("Show more");
   await tab.sees(/^65\d h \d+ min2 h 0 min\/no\/lock$/, "tr");
   assert.equal(await page.locator("[aria-label=Leases] tbody tr").count(), 101);

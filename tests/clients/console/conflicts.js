@@ -1,10 +1,10 @@
-// Hot keys, conflicts, and the write that won.
+// Hot keys, conflicts, and the last change before each.
 
 import assert from "node:assert/strict";
 import { inBothSetups } from "./browser.js";
 import { base64 } from "./server.js";
 
-inBothSetups("a conflict shows what the winning write changed", {}, async ({ tab, page, server }) => {
+inBothSetups("a conflict shows the key's last change before the compare", {}, async ({ tab, page, server }) => {
   async function lose(name, mod_revision) {
     const key = base64(name);
     const request = { compare: [{ key, target: "MOD", mod_revision }], success: [{ request_put: { key } }] };
@@ -28,10 +28,11 @@ inBothSetups("a conflict shows what the winning write changed", {}, async ({ tab
   await tab.sees("3/quota", "[aria-label='Most writes'] tr");
   await tab.sees("39 B/quota", "[aria-label='Most bytes written'] tr");
   await tab.expand(`/quota: expected mod_revision = ${seen}, found ${won}`);
+  await tab.sees(`Before this compare, the key was last written in revision ${won}.`);
   await tab.sees("used: 1", "del");
   await tab.sees("used: 2", "ins");
   await tab.expand("/<b>job");
-  await tab.sees(`Revision ${created + 1} deleted the key first.`);
+  await tab.sees(`Before this compare, the key was deleted in revision ${created + 1}.`);
   await tab.sees("pending", "del");
   await tab.expand("/never");
   await tab.sees("The key did not exist.");
@@ -42,5 +43,5 @@ inBothSetups("a conflict shows what the winning write changed", {}, async ({ tab
   await tab.open("conflicts?prefix=/q");
   await page.locator("summary", { hasText: "/never" }).waitFor({ state: "detached" });
   await tab.expand("/quota");
-  await tab.sees("The history of the winning write has been compacted.");
+  await tab.sees("The key's last change before this compare has been compacted.");
 });

@@ -91,7 +91,7 @@ inBothSetups("a watch counts every change and keeps the last hundred", {}, async
   await tab.sees("500 changes");
   await tab.use("Pause");
   await server.call("kv/deleterange", below("/a/"));
-  await tab.sees("1,000 changes");
+  await tab.sees("1,000 changes, 500 not shown yet");
   await tab.sees("created/a/499", "tr:first-child");
   await tab.use("Resume");
   await tab.sees("deleted/a/99", "tr:first-child");
@@ -122,4 +122,86 @@ scenario("a watch continues after a compaction, and says so", {}, async ({ tab, 
   await server.put("/quiet/key", "");
   await tab.sees("Changes before revision 3 may be missing");
   await tab.sees("/quiet/key", "tr");
+});
+
+scenario("all changes of a revision include those outside the key's folder", {}, async ({ tab, server }) => {
+  await server.fill(2, (number) => [["/m/a/x", "/m/b/y"][number], "x"]);
+  await tab.open("keys?prefix=/m/a/&key=/m/a/x");
+  await tab.expand("Revision 2");
+  await tab.use("All changes of this revision", "link");
+  await tab.sees("2 differences");
+
+  await tab.open("history?prefix=/m/a/");
+  await tab.sees("1 difference below /m/a/");
+  await tab.use("Undo revision 2");
+  await tab.sees("Keys outside /m/a/ stay as they are", "dialog");
+});
+
+scenario("another prefix opens at its own newest change", {}, async ({ tab, page, server }) => {
+  for (const key of ["/a/key", "/b/key"]) await server.put(key, "x");
+  await tab.open("history");
+  await page.waitForURL(/to=3/);
+  await tab.type("Prefix", "/a/");
+  await tab.use("Open");
+  await tab.sees("created/a/key", "summary");
+  await tab.type("Prefix", "/c/");
+  await tab.use("Open");
+  await tab.sees("No change is selected.");
+});
+
+scenario("the address of a revision that cannot be read says why", {}, async ({ tab, server }) => {
+  await server.fill(3, () => ["key", "x"], 1);
+  await server.call("kv/compaction", { revision: 4 });
+  for (const [place, text] of [
+    ["from=2&to=3", "Revision 3 has been compacted. The oldest kept revision is 4."],
+    ["from=4&to=9", "Revision 9 does not exist yet."],
+    ["from=x", "must be a number"],
+  ]) {
+    await tab.open(`history?${place}`);
+    await tab.sees(text, "[role=alert]");
+  }
+});
+
+/** Deletes the keys `kept`, `leased` and `newer`, puts `newer` again, and undoes the deletion. */
+async function undoDeletion(tab, server) {
+  await server.call("lease/grant", { ID: 7, TTL: 1000 });
+  await server.fill(2, (number) => [["/a/kept", "/a/newer"][number], "old"]);
+  await server.put("/a/leased", "old", 7);
+  await server.call("kv/deleterange", below("/a/"));
+  await server.put("/a/newer", "new");
+  await tab.open("history?to=4");
+  await tab.use("Undo revision 4");
+  await tab.use("Undo");
+  await tab.sees("Restored: 1 put back, 1 skipped (leased), 1 skipped (changed again).");
+}
+
+scenario("an undo appears in the list of changes", {}, async ({ tab, server }) => {
+  await undoDeletion(tab, server);
+  await tab.sees("61 put/a/kept", "li");
+  await tab.sees("Revisions 1 to 6 are kept");
+  await tab.sees("43 deleted", "[aria-current=true]");
+});
+
+scenario("an undo names the keys that it skips", {}, async ({ tab, server }) => {
+  await undoDeletion(tab, server);
+  assert.deepEqual(await tab.texts(".lines > *"), ["leased /a/leased", "changed again /a/newer"]);
+  await tab.checkAccessibility();
+});
+
+scenario("a repeated undo recognises its own work", {}, async ({ tab, server }) => {
+  await undoDeletion(tab, server);
+  await tab.use("Undo revision 4");
+  await tab.use("Undo");
+  await tab.sees("Restored: 0 put back, 1 already restored, 1 skipped (leased), 1 skipped (changed again).");
+});
+
+scenario("Live shows whole keys on a phone", {}, async ({ tab, page, server }) => {
+  const key = "/registry/pods/kube-system/kube-controller-manager-control-plane-1";
+  await page.setViewportSize({ width: 360, height: 720 });
+  await tab.open("live");
+  await tab.sees("Watching");
+  await server.put(key, "x".repeat(100));
+  const box = await page.getByRole("link", { name: key }).boundingBox();
+  assert(box.x + box.width <= 360, `the key is at ${JSON.stringify(box)}`);
+  await tab.checkAccessibility();
 });

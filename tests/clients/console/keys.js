@@ -80,18 +80,19 @@ inBothSetups("no write overwrites a change unseen", {}, async ({ tab, server }) 
   await tab.sees("+ theirs", "dialog ins");
   assert.equal((await server.get("free")).value, base64("theirs"));
   await tab.checkAccessibility();
-  await tab.use("Save");
+  await tab.use("Overwrite");
   await tab.sees("mine", "pre");
   const { value, lease } = await server.get("free");
   assert.deepEqual([value, lease], [base64("mine \\x41 é"), "7"]);
 
   await tab.use("Edit");
-  await server.call("lease/revoke", { ID: 7 });
+  await tab.sees("Edit free", "dialog");
+  await server.call("kv/deleterange", { key: base64("free") });
   await tab.use("Save");
   await tab.sees("somebody has deleted this key");
-  await tab.use("Save");
-  await tab.sees("lease not found");
   await server.put("free", "back");
+  await tab.use("Create it again");
+  await tab.sees("+ back", "dialog ins");
   await tab.use("Cancel");
   await tab.sees("back", "pre");
 
@@ -165,7 +166,7 @@ scenario("any bytes are shown as text, and survive links and editing", {}, async
 
 scenario("a value that is not text has no editor, but can be put back", {}, async ({ tab, page, server }) => {
   const pod = "k8s\0\n\x09\n\x02v1\x12\x03Pod\x12\x07\n\x05\n\x03web";
-  const values = [pod, "k8s:enc:aescbc:v1:key1:abc", "\n\x03web", `\n$${"f".repeat(36)}`, Buffer.from([0xff])];
+  const values = [pod, "k8s:enc:aescbc:v1:key1:abc", "\n\x03web", Buffer.from([0xff])];
   for (const [index, value] of values.entries()) {
     const key = `k${index}`;
     const revision = await server.put(key, value);
@@ -186,19 +187,6 @@ scenario("a value that is not text has no editor, but can be put back", {}, asyn
     await tab.sees("Version1", "dl");
     assert.equal((await server.get(key)).value, base64(value));
   }
-});
-
-scenario("an edit that breaks JSON is saved only after a warning", {}, async ({ tab, server }) => {
-  await server.put("a", '{"a":1}');
-  await tab.open("keys?key=a");
-  await tab.use("Edit");
-  await tab.type("Value", '{"a":1,');
-  await tab.use("Save");
-  await tab.sees("no longer a JSON object");
-  assert.equal((await server.get("a")).value, base64('{"a":1}'));
-  await tab.use("Save");
-  await tab.sees("Version2", "dl");
-  assert.equal((await server.get("a")).value, base64('{"a":1,'));
 });
 
 scenario("a key and a value of a megabyte can be read completely", {}, async ({ tab, page, server }) => {
@@ -292,4 +280,62 @@ scenario("JSON is indented in the editor on request", {}, async ({ tab, server }
   await tab.use("Save");
   await tab.sees("Version2", "dl");
   assert.equal((await server.get("a")).value, base64('{\n  "a": 1\n}'));
+});
+
+scenario("the separator stays when another prefix is opened", {}, async ({ tab, server }) => {
+  for (const key of ["app:user:1", "app:job:1", "other"]) await server.put(key, "x");
+  await tab.open("keys");
+  await tab.type("Separator", ":");
+  await tab.type("Prefix", "app:");
+  await tab.use("Open");
+  await tab.sees("app:", "h2");
+  assert.deepEqual(await tab.texts("[aria-level='1'] > .mono"), ["job:", "user:"]);
+});
+
+scenario("the panel of a key follows another client's changes", {}, async ({ tab, page, server }) => {
+  await server.put("key", "old");
+  await tab.open("keys?key=key");
+  await tab.use("Hex");
+  await page.getByRole("button", { name: "Edit" }).focus();
+  await server.put("key", "new");
+  await tab.sees("6e 65 77", "pre");
+  await tab.sees("Edit", "button:focus");
+
+  // An open version stays open.
+  await tab.expand("Revision 3");
+  await tab.sees("+ new", "ins");
+  await server.call("kv/deleterange", { key: base64("key") });
+  await tab.sees("This key does not exist.");
+  await tab.sees("Newer versions appear when you close the open ones.");
+  assert.equal(await page.getByRole("button", { name: /Edit|Delete/ }).count(), 0);
+  await tab.expand("Revision 3");
+  await tab.sees("deletedRevision 4", "summary");
+});
+
+scenario("a deleted key leaves the search's results", {}, async ({ tab, page, server }) => {
+  for (const key of ["item-1", "item-2"]) await server.put(key, "x");
+  await tab.open("keys");
+  await page.getByLabel("Search").fill("item");
+  await tab.use("Find");
+  await tab.use("item-1");
+  await tab.use("Delete");
+  await tab.sees("you can restore a deleted key", "dialog");
+  await tab.use("Delete");
+  await tab.sees("Found 1 in 1 key.");
+  assert.deepEqual(await tab.texts(".matches li"), ["item-2"]);
+});
+
+scenario("Back returns to the search, whose text is not in the address", {}, async ({ tab, page, server }) => {
+  await server.put("key", "needle");
+  await tab.open("keys");
+  await page.getByLabel("Search").fill("needle");
+  await tab.use("Values too", "checkbox");
+  await tab.use("Find");
+  await tab.sees("Found 1 in 1 key.");
+  assert.doesNotMatch(page.url(), /needle/);
+  await tab.use("Leases", "link");
+  await tab.sees("0 leases");
+  await page.goBack();
+  await tab.sees("Found 1 in 1 key.");
+  assert.equal(await page.getByLabel("Search").inputValue(), "needle");
 });

@@ -5,6 +5,6 @@ import { browser } from "./browser.js";
 
 describe("console", async () => {
   after(() => browser.close());
-  for (const part of ["overview", "keys", "history", "kubernetes", "conflicts", "cluster", "access", "tour"])
-    await import(`./${part}.js`);
+  const views = ["overview", "keys", "edits", "history", "kubernetes", "conflicts", "cluster"];
+  for (const part of [...views, "outages", "access", "logins", "permissions", "tour"]) await import(`./${part}.js`);
 });

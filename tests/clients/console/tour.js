@@ -2,9 +2,8 @@
 // the page's total size, and writes the documentation's screenshots to STELE_SCREENSHOTS.
 
 import assert from "node:assert/strict";
-import { readdirSync, readFileSync } from "node:fs";
-import { join } from "node:path";
-import { test } from "node:test";
+import { readdirSync } from "node:fs";
+import { basename, join } from "node:path";
 import { gzipSync } from "node:zlib";
 import { scenario } from "./browser.js";
 import { below, kubernetesObjects, repository } from "./server.js";
@@ -107,10 +106,11 @@ scenario("a tour of all views", { size: 3, isSecure: true }, async ({ tab, page,
   await screenshot("cluster");
 });
 
-test("the page has less than 60 kB, with each file compressed separately", (context) => {
-  const folder = join(repository, "src/api/web/console/page");
-  const names = readdirSync(folder, { recursive: true }).filter((name) => name.includes("."));
-  const bytes = names.reduce((sum, name) => sum + gzipSync(readFileSync(join(folder, name))).length, 0);
-  context.diagnostic(`${bytes} bytes`);
-  assert(bytes < 60_000);
+scenario("the page has less than 60 kB, with each served file compressed separately", {}, async ({ server }) => {
+  const paths = readdirSync(join(repository, "src/api/web/console/page"), { recursive: true });
+  // The modules of the first view are served only as a part of main.js.
+  const responses = await Promise.all(paths.map((path) => fetch(`${server.url}/console/${basename(path)}`)));
+  const files = await Promise.all(responses.filter(({ ok }) => ok).map((response) => response.arrayBuffer()));
+  const bytes = files.reduce((sum, file) => sum + gzipSync(file).length, 0);
+  assert(bytes > 0 && bytes < 60_000, `${bytes} bytes`);
 });

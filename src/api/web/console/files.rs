@@ -21,9 +21,10 @@ files! {
     "text/css; charset=utf-8" in "page/": "style.css";
     "image/svg+xml" in "page/": "icon.svg";
     "text/javascript; charset=utf-8" in "page/scripts/":
-        "api.js" "bytes.js" "changes.js" "charts.js" "cluster.js" "conflicts.js" "diff.js" "dom.js"
-        "editor.js" "faults.js" "format.js" "history.js" "key.js" "keys.js" "leases.js" "live.js" "login.js"
-        "main.js" "previews.js" "route.js" "search.js" "tree.js" "users.js" "value.js";
+        "api.js" "bytes.js" "changes.js" "charts.js" "cluster.js" "conflicts.js" "dialog.js" "diff.js"
+        "dom.js" "editor.js" "faults.js" "format.js" "frame.js" "history.js" "key.js" "keys.js"
+        "leases.js" "live.js" "loading.js" "login.js" "main.js" "member.js" "permissions.js"
+        "previews.js" "route.js" "search.js" "tree.js" "undo.js" "users.js" "value.js" "writer.js";
 }
 
 /// The JavaScript modules that the page needs for its first view, with dependencies listed first.
@@ -32,16 +33,21 @@ files! {
 ///
 /// They share one scope, so their top-level names must differ. Each of their imports must be on one
 /// line and must not rename anything.
-const FIRST_VIEW: [&str; 10] = [
+const FIRST_VIEW: [&str; 15] = [
     "api.js",
     "bytes.js",
     "dom.js",
+    "dialog.js",
     "format.js",
+    "loading.js",
     "login.js",
+    "member.js",
     "previews.js",
     "route.js",
+    "permissions.js",
     "tree.js",
     "keys.js",
+    "frame.js",
     "main.js",
 ];
 

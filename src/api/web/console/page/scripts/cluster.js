@@ -3,8 +3,9 @@
 import { call, stream } from "./api.js";
 import { toArray } from "./bytes.js";
 import { Charts } from "./charts.js";
-import { badge, button, card, el, facts, fill, note, poll, row, statusLine, table } from "./dom.js";
+import { badge, button, card, el, facts, fill, note, row, statusLine, table } from "./dom.js";
 import { count, duration, fullness, hexId, size, textLabel } from "./format.js";
+import { poll } from "./loading.js";
 
 /** @typedef {Responses["Console.Health"]} Health @typedef {Responses["Maintenance.Status"]} Status */
 
@@ -16,6 +17,8 @@ export async function clusterView({ signal, ...visit }) {
   const session = await visit.session;
   const [overview, members, slowCalls] = [el("div", "large"), el("tbody"), el("tbody")];
   const charts = new Charts();
+  /** @type {Member[]} */
+  let lastSeen = [];
   async function refresh() {
     const [health, { members: damaged = [] }, status, capacity, slow] = await Promise.all([
       call("Console.Health", {}, signal),
@@ -28,17 +31,27 @@ export async function clusterView({ signal, ...visit }) {
     charts.add(health, capacity);
     fill(members, ...memberRows(health, status, damaged));
     fill(slowCalls, ...slowCallRows(slow ?? {}));
+    lastSeen = byName(health).map(({ member }) => member);
+  }
+  function onStale() {
+    fill(overview, facts({ Health: badge("Unknown", "warn") }));
+    fill(members, ...lastSeen.map(unknownMemberRow));
   }
   await refresh();
   const progress = statusLine("A copy of all data, in etcd's format.");
-  const download = button("Download snapshot", () => downloadSnapshot(progress, signal));
+  const download = button("Download snapshot", () =>
+    downloadSnapshot(progress, signal).catch((error) => {
+      progress.textContent = `The download has failed, and no file was saved. ${error.message}`;
+      progress.className = "problem";
+    }),
+  );
   const slowColumns = ["Time (UTC)", "Method", "Duration", "Client", "Result", "Steps"];
   const forRoot = [
     card("Slow requests of this member", table("Slow requests", slowColumns, slowCalls)),
     card("Snapshot", el("div", "bar", download, progress)),
   ];
   return [
-    poll(signal, refresh),
+    poll(signal, refresh, { onStale }),
     card("Overview", overview),
     card("Load of this member", charts.element),
     card(
@@ -87,22 +100,36 @@ function archiveState({ has_archive, archive_age_seconds = "0" }, status) {
 }
 
 /** @param {Health} health @param {Status} status @param {Int64[]} damaged */
-function memberRows({ members }, { leader, header }, damaged) {
-  const newest = Math.max(...members.map(({ applied_index = 0 }) => Number(applied_index)));
-  const byName = members.toSorted((a, b) => (a.member.name ?? "").localeCompare(b.member.name ?? ""));
-  return byName.map(({ member, is_reachable, applied_index, runs_etcd }) =>
+function memberRows(health, { leader, header }, damaged) {
+  const newest = Math.max(...health.members.map(({ applied_index = 0 }) => Number(applied_index)));
+  return byName(health).map(({ member, is_reachable, applied_index, runs_etcd }) =>
     row([
-      `${textLabel(member.name ?? "not started")}${member.ID === header.member_id ? " (this member)" : ""}`,
+      `${memberLabel(member)}${member.ID === header.member_id ? " (this member)" : ""}`,
       member.ID === leader ? el("strong", {}, "leader") : (member.isLearner && "learner") || "follower",
       (damaged.includes(member.ID) && badge("damaged", "bad")) ||
         (is_reachable ? badge("reachable", "good") : badge("unreachable", "bad")),
       applied_index ? count(newest - Number(applied_index)) : "unknown",
       (runs_etcd && "etcd") || (is_reachable ? "stele" : "unknown"),
-      el("span", "mono", hexId(member.ID)),
-      el("span", "mono", member.clientURLs?.map(textLabel).join(" ")),
+      ...identityCells(member),
     ]),
   );
 }
+
+/** @param {Member} member */
+const unknownMemberRow = (member) =>
+  row([memberLabel(member), "unknown", badge("unknown", "warn"), "unknown", "unknown", ...identityCells(member)]);
+
+/** @param {Health} health */
+const byName = ({ members }) => members.toSorted((a, b) => (a.member.name ?? "").localeCompare(b.member.name ?? ""));
+
+/** @param {Member} member */
+const memberLabel = (member) => textLabel(member.name ?? "not started");
+
+/** @param {Member} member */
+const identityCells = (member) => [
+  el("span", "mono", hexId(member.ID)),
+  el("span", "mono", member.clientURLs?.map(textLabel).join(" ")),
+];
 
 /** @param {Responses["Console.SlowCalls"]} response */
 function slowCallRows({ calls = [] }) {
@@ -117,6 +144,7 @@ function slowCallRows({ calls = [] }) {
 async function downloadSnapshot(progress, signal) {
   const chunks = [];
   let [file, bytes] = [new Blob(), 0];
+  progress.className = "muted";
   progress.textContent = "Receiving. Leaving this view stops the download.";
   for await (const { blob = "" } of stream("Maintenance.Snapshot", {}, signal)) {
     const chunk = toArray(atob(blob));

@@ -3,18 +3,21 @@
 
 import { call, get } from "./api.js";
 import { diffOf } from "./diff.js";
-import { button, card, disclosure, el, later, note, row, Slot, table } from "./dom.js";
+import { button, card, disclosure, el, note, row, table } from "./dom.js";
 import { count, hexId, label, size, textLabel } from "./format.js";
-import { keyLink, prefixForm, revisionLink } from "./route.js";
+import { asOf, later, Slot } from "./loading.js";
+import { Permissions } from "./permissions.js";
+import { keyLink, prefixForm } from "./route.js";
 
 const SHOWN_HOT_KEYS = 10;
 
 /** @param {import("./route.js").Visit} visit */
-export function conflictsView({ prefix, signal }) {
+export function conflictsView(visit) {
+  const { prefix, signal } = visit;
   const [hot, conflicts] = [new Slot(signal), new Slot(signal)];
   function refresh() {
     hot.show((signal) => hotPanel(prefix, signal));
-    conflicts.show((signal) => conflictsPanel(prefix, signal));
+    conflicts.show((signal) => conflictsPanel({ ...visit, signal }));
   }
   refresh();
   const controls = prefixForm("conflicts", prefix);
@@ -34,7 +37,7 @@ async function hotPanel(prefix, signal) {
     ranking("Most writes", "Writes", count, hot.by_writes),
     ranking("Most bytes written", "Bytes", size, hot.by_bytes),
   ];
-  return [el("div", "rankings", ...rankings)];
+  return [asOf(), el("div", "rankings", ...rankings)];
 }
 
 /** @param {string} title @param {string} column @param {(amount: Int64) => string} format @param {HotKey[]} entries */
@@ -49,8 +52,9 @@ function ranking(title, column, format, entries = []) {
 const keyName = ({ key, is_truncated }) =>
   el("span", "mono", is_truncated ? `${label(atob(key).slice(0, 100))}…` : label(atob(key)));
 
-/** @param {Bytes} prefix @param {AbortSignal} signal */
-async function conflictsPanel(prefix, signal) {
+/** @param {import("./route.js").Visit} visit */
+async function conflictsPanel(visit) {
+  const { prefix, signal } = visit;
   const report = await call("Contention.Conflicts", { prefix: btoa(prefix) }, signal);
   const rows = (report.conflicts ?? []).map((conflict) => {
     const { time, target, operator, expected, found, user = "", remote = "" } = conflict;
@@ -62,31 +66,35 @@ async function conflictsPanel(prefix, signal) {
       `: ${what}${found ? `, found ${number(found)}` : ""} · `,
       el("span", "muted", who),
     ];
-    return disclosure(summary, () => later(signal, () => winnerPanel(conflict, prefix, signal)));
+    return disclosure(summary, () => later(signal, () => lastChangePanel(conflict, visit)));
   });
   const totals = `${count(report.failed_compares)} failed and ${count(report.succeeded_compares)} succeeded`;
-  return [note(`Compares since the member's start, on all keys: ${totals}.`), el("div", "rows", ...rows)];
+  return [asOf(), note(`Compares since the member's start, on all keys: ${totals}.`), el("div", "rows", ...rows)];
 }
 
 /**
- * Shows the last change of the key before the compare.
- * @param {Conflict} conflict @param {Bytes} prefix @param {AbortSignal} signal
+ * Shows the last change of the key before the compare. Nothing tells whether the two were in a race.
+ * @param {Conflict} conflict @param {import("./route.js").Visit} visit
  */
-async function winnerPanel(conflict, prefix, signal) {
+async function lastChangePanel(conflict, { prefix, session, signal }) {
   if (conflict.is_range) return [note("The compare was on a range that begins at this key, and found no keys.")];
   if (conflict.is_truncated) return [note("The key is too long to be kept, so its changes cannot be shown.")];
   const key = atob(conflict.key);
-  const won = conflict.mod_revision === "0" ? await deletionBefore(conflict, signal) : conflict.mod_revision;
-  if (won === "0") return [note("The key did not exist.")];
+  const last = conflict.mod_revision === "0" ? await deletionBefore(conflict, signal) : conflict.mod_revision;
+  if (last === "0") return [note("The key did not exist.")];
   const { oldest_revision } = await call("Console.Session", {}, signal);
-  if (!won || Number(won) <= Number(oldest_revision)) {
-    return [note("The history of the winning write has been compacted."), keyLink(key)];
+  if (!last || Number(last) <= Number(oldest_revision)) {
+    return [note("The key's last change before this compare has been compacted."), keyLink(key)];
   }
-  const [before, after] = await Promise.all([get(key, Number(won) - 1, signal), get(key, Number(won), signal)]);
+  const [before, after, permissions] = await Promise.all([
+    get(key, Number(last) - 1, signal),
+    get(key, Number(last), signal),
+    Permissions.load(session, signal),
+  ]);
   return [
-    note(`Revision ${count(won)} ${after ? "wrote" : "deleted"} the key first.`),
+    note(`Before this compare, the key was ${after ? "last written" : "deleted"} in revision ${count(last)}.`),
     await diffOf(before, after),
-    el("div", "bar", keyLink(key), revisionLink("All changes of this revision", prefix, won)),
+    el("div", "bar", keyLink(key), permissions.changesLink(prefix, last)),
   ];
 }
 

@@ -21,6 +21,17 @@ export function fill(element, ...children) {
 }
 
 /**
+ * Like `fill`. If the old content had the focus, the element takes it, so that the user keeps their place.
+ * @param {HTMLElement} element @param {...Content} children
+ */
+export function refill(element, ...children) {
+  const hadFocus = element.contains(document.activeElement);
+  fill(element, ...children);
+  element.tabIndex = -1;
+  if (hadFocus) element.focus({ preventScroll: true });
+}
+
+/**
  * Sets the text only if it has changed, because screen readers would announce it again.
  * @param {Element} element @param {string} text
  */
@@ -110,45 +121,6 @@ export function table(name, columns, body) {
   return el("div", { className: "scroll", tabIndex: 0, role: "group", ariaLabel: name }, el("table", {}, head, body));
 }
 
-/** A place for content that has to be loaded. Loading new content cancels the previous load. */
-export class Slot {
-  #current = new AbortController();
-  #parent;
-
-  /** @param {AbortSignal} parent Aborted when the slot leaves the page. */
-  constructor(parent, className = "stack") {
-    this.#parent = parent;
-    this.element = el("div", { className, tabIndex: -1 });
-  }
-
-  /**
-   * Shows the result of `load`, or its error.
-   * @param {(signal: AbortSignal) => Content[] | Promise<Content[]>} load
-   */
-  async show(load) {
-    this.#current.abort();
-    this.#current = new AbortController();
-    const signal = AbortSignal.any([this.#parent, this.#current.signal]);
-    this.element.ariaBusy = "true";
-    const content = await (async () => load(signal))().catch((error) => [problem(error)]);
-    if (signal.aborted) return;
-    const hadFocus = this.element.contains(document.activeElement);
-    fill(this.element, ...content);
-    this.element.ariaBusy = null;
-    if (hadFocus) this.element.focus({ preventScroll: true });
-  }
-}
-
-/**
- * A slot that is loaded once.
- * @param {AbortSignal} signal @param {Parameters<Slot["show"]>[0]} load
- */
-export function later(signal, load) {
-  const slot = new Slot(signal);
-  slot.show(load);
-  return slot.element;
-}
-
 /**
  * A button that appends to `list` until `append` reports that nothing is left.
  * @param {HTMLElement} list @param {boolean} hasMore @param {() => boolean | Promise<boolean>} append
@@ -173,61 +145,8 @@ export function disclosure(summary, content) {
   return details;
 }
 
-/**
- * Opens a form in a dialog, and resolves to whether it was submitted. If `submit` fails, the
- * dialog stays open and shows the error.
- * @param {string} title @param {string} action @param {Content[]} content @param {() => unknown} [submit]
- * @returns {Promise<boolean>}
- */
-export function ask(title, action, content, submit) {
-  const [dialog, failure] = [el("dialog", { ariaLabel: title }), el("div")];
-  const cancel = button("Cancel", () => dialog.close());
-  const buttons = el("div", "bar end", cancel, el("button", action === "Delete" ? "bad" : "primary", action));
-  dialog.oncancel = () => !cancel.disabled;
-  const accept = async () => {
-    // Disable Cancel, because a request cannot be taken back once it has been sent.
-    cancel.disabled = true;
-    try {
-      await submit?.();
-      dialog.close("submitted");
-    } catch (error) {
-      fill(failure, problem(error));
-      cancel.disabled = false;
-    }
-  };
-  dialog.append(form("stack", accept, el("h2", {}, title), ...content, failure, buttons));
-  document.body.append(dialog);
-  dialog.showModal();
-  return new Promise((resolve) => {
-    dialog.onclose = () => {
-      dialog.remove();
-      resolve(dialog.returnValue === "submitted");
-    };
-  });
-}
-
 /** @param {number} milliseconds */
 export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
 /** Resolves after the browser has drawn the next frame. */
 export const nextPaint = () => new Promise((resolve) => requestAnimationFrame(() => setTimeout(resolve)));
-
-/**
- * Repeats `refresh` while the tab is visible. Returns an element that shows any refresh error.
- * @param {AbortSignal} signal @param {() => Promise<unknown>} refresh
- */
-export function poll(signal, refresh, milliseconds = 3000) {
-  const failure = problem("");
-  const repeat = async () => {
-    if (signal.aborted) return;
-    try {
-      if (!document.hidden) await refresh();
-      setText(failure, "");
-    } catch (error) {
-      if (!signal.aborted) setText(failure, `Not up to date: ${/** @type {Error} */ (error).message}`);
-    }
-    setTimeout(repeat, milliseconds);
-  };
-  setTimeout(repeat, milliseconds);
-  return failure;
-}

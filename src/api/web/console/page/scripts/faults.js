@@ -1,8 +1,9 @@
 // Lists the active fault rules in the status bar of a test server. Other servers never load this file.
 
 import { call } from "./api.js";
-import { poll, setText } from "./dom.js";
+import { setText } from "./dom.js";
 import { count, label } from "./format.js";
+import { poll } from "./loading.js";
 
 /** More rules would push the view off the screen. */
 const SHOWN_RULES = 5;

@@ -3,10 +3,12 @@
 // Only the last events are kept, and the table is drawn a few times a second. So memory and
 // drawing time do not depend on how busy the prefix is.
 
-import { CallError, call, hasCode, stream, UNAVAILABLE } from "./api.js";
+import { CallError, connection, isOutage, NEEDS_LOGIN, PERMISSION_DENIED, stream } from "./api.js";
 import { prefixRange } from "./bytes.js";
-import { badge, button, el, fill, note, poll, problem, row, setText, sleep, statusLine, table } from "./dom.js";
+import { badge, button, el, note, row, setText, sleep, statusLine, table } from "./dom.js";
 import { count, label, plural } from "./format.js";
+import { poll, Slot } from "./loading.js";
+import { explainDenial } from "./permissions.js";
 import { keyLink, prefixForm, revisionLink } from "./route.js";
 
 const KEPT_EVENTS = 100;
@@ -15,12 +17,21 @@ const RECONNECT_MILLISECONDS = 1000;
 
 /** @param {import("./route.js").Visit} visit */
 export async function liveView({ prefix, signal, ...visit }) {
-  const session = await visit.session;
+  const { revision } = await visit.session;
+  const panel = new Slot(signal, "card live");
+  /** @param {unknown} error */
+  const onEnd = (error) => panel.show((signal) => explainDenial(error, "live", visit.session, signal));
+  panel.show((signal) => changesPanel(prefix, revision, onEnd, signal));
+  return [prefixForm("live", prefix), panel.element];
+}
+
+/** @param {Bytes} prefix @param {Int64} revision @param {(error: unknown) => void} onEnd @param {AbortSignal} signal */
+function changesPanel(prefix, revision, onEnd, signal) {
   // Screen readers announce only the connection state. Announcing events would flood the user.
   const [body, state, counter] = [el("tbody"), statusLine("Connecting…"), note()];
   /** @type {WatchEvent[]} */
   let undrawn = [];
-  let [total, isPaused] = [0, false];
+  let [total, drawn, isPaused] = [0, 0, false];
 
   const pause = button("Pause", () => {
     isPaused = !isPaused;
@@ -28,9 +39,11 @@ export async function liveView({ prefix, signal, ...visit }) {
   });
 
   async function draw() {
-    setText(counter, plural(total, "change"));
     // Do not redraw while the table has the focus, because that could remove the focused link.
-    if (isPaused || body.contains(document.activeElement)) return;
+    const isHeld = isPaused || body.contains(document.activeElement);
+    if (!isHeld) drawn = total;
+    setText(counter, `${plural(total, "change")}${total > drawn ? `, ${count(total - drawn)} not shown yet` : ""}`);
+    if (isHeld) return;
     for (const event of undrawn.splice(0)) body.prepend(eventRow(event, prefix));
     while (body.rows.length > KEPT_EVENTS) body.deleteRow(-1);
   }
@@ -42,9 +55,9 @@ export async function liveView({ prefix, signal, ...visit }) {
   }
 
   const head = el("div", "bar", el("h2", "grow", "Latest changes"), state, counter, pause);
-  watch(prefix, session.revision, keep, state, signal).catch((error) => signal.aborted || fill(head, problem(error)));
+  watch(prefix, revision, keep, state, signal).catch((error) => signal.aborted || onEnd(error));
   const changes = table("Changes", ["Revision", "Event", "Key", "Value"], body);
-  return [prefixForm("live", prefix), el("section", "card live", head, poll(signal, draw, DRAW_MILLISECONDS), changes)];
+  return [head, poll(signal, draw, { milliseconds: DRAW_MILLISECONDS }), changes];
 }
 
 /**
@@ -60,19 +73,21 @@ async function watch(prefix, revision, onEvents, state, signal) {
   let reported = 0;
   let gap = "";
   for (;;) {
+    const connected = AbortSignal.any([signal, connection.ofWatches.signal]);
+    const { token } = connection;
     try {
-      // This call prompts for the password if the token has expired. The watch itself would just be
-      // cancelled, without a prompt.
-      await call("Console.Session", {}, signal);
       let received = 0;
-      for await (const { events = [], ...response } of stream("Watch.Watch", { create_request }, signal)) {
+      for await (const { events = [], ...response } of stream("Watch.Watch", { create_request }, connected)) {
         if (response.compact_revision) {
           [create_request.start_revision, reported] = [Number(response.compact_revision), 0];
           gap = `. Changes before revision ${count(response.compact_revision)} may be missing: they were compacted.`;
           break;
         }
         if (response.canceled) {
-          throw new CallError({ message: response.cancel_reason ?? "The server has cancelled the watch." });
+          const message = response.cancel_reason ?? "The server has cancelled the watch.";
+          if (!NEEDS_LOGIN.test(message)) throw cancellation(message);
+          if (token === connection.token) await connection.renewLogin();
+          break;
         }
         setText(state, `Watching${gap}`);
         onEvents(events.slice(Math.max(0, reported - received)));
@@ -84,12 +99,16 @@ async function watch(prefix, revision, onEvents, state, signal) {
         }
       }
     } catch (error) {
-      if (!hasCode(error, UNAVAILABLE)) throw error;
+      if (signal.aborted || !(connected.aborted || isOutage(error))) throw error;
     }
     setText(state, "Reconnecting…");
     await sleep(RECONNECT_MILLISECONDS);
   }
 }
+
+/** A cancelled watch has no status code, only a reason. @param {string} message */
+const cancellation = (message) =>
+  new CallError({ message, code: message.endsWith("permission denied") ? PERMISSION_DENIED : undefined });
 
 /** @param {WatchEvent} event @param {Bytes} prefix */
 function eventRow({ type, kv }, prefix) {

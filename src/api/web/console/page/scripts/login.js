@@ -1,33 +1,29 @@
-// The dialog for signing in. It opens over the current view, so the user's input is not lost when a
-// token expires.
+// The dialog for signing in.
 
-import { call, connection } from "./api.js";
-import { ask, el, field, note } from "./dom.js";
+import { call } from "./api.js";
+import { ask } from "./dialog.js";
+import { el, field, note } from "./dom.js";
 
 /**
- * All calls that wait for a token share one dialog.
- * @type {Promise<boolean> | undefined}
+ * Resolves to undefined if the user cancels.
+ * @param {boolean} hasExpired
  */
-let pending;
-
-/** Resolves to whether the user signed in. */
-export function signIn() {
-  pending ??= askForPassword().finally(() => {
-    pending = undefined;
-  });
-  return pending;
-}
-
-function askForPassword() {
+export async function askForLogin(hasExpired) {
   const name = el("input", { required: true, autocomplete: "username", autocapitalize: "off" });
   const password = el("input", { type: "password", autocomplete: "current-password" });
   const content = [
-    connection.token !== "" && note("Your session has expired."),
+    hasExpired && note("Your session has expired. Sign in as the same user to continue where you were."),
     !isSecureContext && note("This connection is not encrypted, so others on the network can read the password."),
     field("User", name),
     field("Password", password),
   ];
-  return ask("Sign in to stele", "Sign in", content, async () => {
-    connection.token = (await call("Auth.Authenticate", { name: name.value, password: password.value })).token;
+  /** @type {{user: string, token: string} | undefined} */
+  let login;
+  const page = { dialogs: document.body, signal: new AbortController().signal };
+  await ask(page, "Sign in to stele", "Sign in", content, async () => {
+    const user = name.value;
+    const { token } = await call("Auth.Authenticate", { name: user, password: password.value });
+    login = { user, token };
   });
+  return login;
 }

@@ -20,6 +20,7 @@ type Usage = { keys?: Int64; bytes?: Int64; history_versions?: Int64; history_by
 type Growth = { change?: Usage; milliseconds: Int64 };
 type TreeChild = { key: Base64; is_prefix?: true; usage?: Usage; growth?: Growth };
 type Difference = { key: Base64; is_created?: true; is_deleted?: true };
+type SkippedKey = { key: Base64; is_leased?: true };
 type RevisionChanges = { revision: Int64; put?: Int64; deleted?: Int64; first_key: Base64 };
 type Permission = { permType?: "WRITE" | "READWRITE"; key?: Base64; range_end?: Base64 };
 type Member = { ID: Int64; name?: string; clientURLs?: string[]; isLearner?: true };
@@ -77,7 +78,15 @@ type Responses = {
     total?: Int64;
   };
   "Console.Locks": { names?: Base64[]; is_incomplete?: true };
-  "Console.Restore": { put?: Int64; deleted?: Int64; leased?: Int64; changed_meanwhile?: Int64; next?: Base64 };
+  "Console.Restore": {
+    put?: Int64;
+    deleted?: Int64;
+    leased?: Int64;
+    changed_meanwhile?: Int64;
+    already_restored?: Int64;
+    skipped?: SkippedKey[];
+    next?: Base64;
+  };
   "Console.Search": { keys?: Base64[]; next?: Base64; searched_keys?: Int64 };
   "Console.Session": Session;
   "Console.SlowCalls": {
@@ -88,7 +97,8 @@ type Responses = {
   "Contention.HotKeys": { by_writes?: HotKey[]; by_bytes?: HotKey[]; by_failed_compares?: HotKey[] };
   "Faults.ListRules": { rules?: RuleStatus[] };
   "KV.Range": { kvs?: KeyValue[]; count?: Int64 };
-  "KV.Txn": { succeeded?: true };
+  "KV.Txn": { succeeded?: true; responses?: { response_range?: { kvs?: KeyValue[] } }[] };
+  "Lease.LeaseTimeToLive": { TTL?: Int64 };
   "Maintenance.Snapshot": { blob?: Base64 };
   "Maintenance.Status": {
     header: { member_id: Int64; revision: Int64 };

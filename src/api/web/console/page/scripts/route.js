@@ -1,18 +1,62 @@
 // The address of a view, such as `#history?prefix=/app/&from=7`. It is in the URL's fragment, so
 // keys never appear in a proxy's log.
+//
+// The part after the view's name is the place. Each entry of the browser's history records the user
+// who has opened it, and shows its place only to that user.
 
 import { escapeLine, folderOf, parseEscaped } from "./bytes.js";
 import { el, field, form, keyInput } from "./dom.js";
 import { label } from "./format.js";
 
-/** @typedef {{prefix?: Bytes, key?: Bytes, from?: Int64 | number, to?: Int64 | number}} Place */
-/** @typedef {(place: Place) => void} Remember */
-/** @typedef {Place & {prefix: Bytes, session: Promise<Session>, signal: AbortSignal, remember: Remember}} Visit */
+/**
+ * @typedef {{prefix?: Bytes, key?: Bytes, separator?: Bytes, from?: Int64 | number, to?: Int64 | number}} Place
+ * @typedef {{text: string, inValues: boolean}} Search Not in the URL, because it may be a part of a secret value.
+ * @typedef {{owner?: string, hiddenHash?: string, search?: Search}} EntryState
+ * @typedef {(place: Place, search?: Search) => void} Remember
+ * @typedef {{prefix: Bytes, search?: Search, session: Promise<Session>, remember: Remember}} VisitDetails
+ * @typedef {Place & VisitDetails & import("./dialog.js").DialogOwner} Visit
+ */
+
+/** @returns {EntryState} */
+const entryState = () => history.state ?? {};
 
 export function currentRoute() {
   const [view, query] = location.hash.slice(1).split("?");
   const entries = [...new URLSearchParams(query)].map(([name, value]) => [name, parseEscaped(value)]);
-  return { view, place: /** @type {Place} */ (Object.fromEntries(entries)) };
+  const search = isPlaceHidden() ? undefined : entryState().search;
+  return { view, place: /** @type {Place} */ (Object.fromEntries(entries)), search };
+}
+
+/**
+ * Gives the current entry to `user` if it has no owner, as after following a link. Removes the place
+ * of another owner. While the user is unknown, an owner's place is hidden.
+ * @param {string | undefined} user
+ */
+export function showPlaceTo(user) {
+  const { owner, hiddenHash: hash = location.hash, search } = entryState();
+  if (!owner || owner === user) {
+    if (user) history.replaceState({ owner: user, search }, "", hash);
+  } else if (user === undefined) {
+    history.replaceState({ owner, hiddenHash: hash, search }, "", withoutPlace(hash));
+  } else {
+    history.replaceState({ owner: user }, "", withoutPlace(hash));
+  }
+}
+
+export const isPlaceHidden = () => entryState().hiddenHash !== undefined;
+
+export const forgetPlace = () => history.replaceState(null, "", withoutPlace(location.hash));
+
+/** @param {string} hash */
+const withoutPlace = (hash) => hash.split("?")[0];
+
+/**
+ * Opens an address. Unlike a link, it also loads the current address again.
+ * @param {string} hash
+ */
+export function navigate(hash) {
+  if (hash === location.hash) dispatchEvent(new Event("hashchange"));
+  else location.hash = hash;
 }
 
 /** @param {string} view @param {Place} place */
@@ -25,15 +69,16 @@ export function address(view, place) {
 /**
  * Returns a function that updates the current address without loading the view again. It does nothing
  * once the user has opened another address, which happens some time before the visit's signal is aborted.
- * @param {string} view @returns {Remember}
+ * @param {string} view @param {AbortSignal} signal @returns {Remember}
  */
-export function addressUpdater(view) {
+export function addressUpdater(view, signal) {
   let ownHash = location.hash;
-  return (place) => {
-    if (location.hash !== ownHash) return;
+  return (place, search) => {
+    if (signal.aborted || location.hash !== ownHash || isPlaceHidden()) return;
 
     const hash = address(view, place);
-    if (hash !== (ownHash || "#keys")) history.replaceState(null, "", hash);
+    const isSame = hash === (ownHash || "#keys") && !search && !entryState().search;
+    if (!isSame) history.replaceState({ owner: entryState().owner, search }, "", hash);
     ownHash = location.hash;
   };
 }
@@ -45,7 +90,7 @@ export const link = (text, view, place, className = "") => el("a", { className, 
 export const keyLink = (key) => link(label(key), "keys", { prefix: folderOf(key), key }, "mono");
 
 /**
- * Links to everything that one revision changed.
+ * Links to what one revision changed below a prefix.
  * @param {string} text @param {Bytes} prefix @param {Int64} revision
  */
 export const revisionLink = (text, prefix, revision) =>
@@ -53,13 +98,10 @@ export const revisionLink = (text, prefix, revision) =>
 
 /**
  * Opens `view` for another prefix.
- * @param {string} view @param {Bytes} prefix
+ * @param {string} view @param {Bytes} prefix @param {() => Place} kept The rest of the new address.
  */
-export function prefixForm(view, prefix) {
+export function prefixForm(view, prefix, kept = () => ({})) {
   const input = keyInput(escapeLine(prefix), "all keys");
-  const open = () => {
-    const { from, to } = currentRoute().place;
-    location.hash = address(view, { prefix: parseEscaped(input.value), from, to });
-  };
+  const open = () => navigate(address(view, { prefix: parseEscaped(input.value), ...kept() }));
   return form("bar grow compact", open, field("Prefix", input), el("button", {}, "Open"));
 }

@@ -31,8 +31,8 @@ const isText = (value) => !/^k8s:enc:|(?![\t\n\r])[\p{Cc}\p{Cs}]/u.test(decode(v
  * resources as JSON, and one that it cannot decode takes away the list of its whole kind.
  * @param {Bytes} value
  */
-export async function whyNotEditable(value) {
-  if (!isText(value) || (await fieldTree(value))) return "This value is not text, so it cannot be changed here.";
+export function whyNotEditable(value) {
+  if (!isText(value)) return "This value is not text, so it cannot be changed here.";
   const object = indentJson(decode(value)) && JSON.parse(decode(value));
   const isKubernetes = object?.apiVersion && object.kind && object.metadata?.uid;
   return isKubernetes ? "This is a Kubernetes object. Change it with kubectl." : undefined;
@@ -46,8 +46,8 @@ export async function whyNotEditable(value) {
 export const fieldTree = async (value) =>
   isText(value) && value[0] !== "\n" ? undefined : (await call("Console.Fields", { value: btoa(value) })).tree;
 
-/** @param {Bytes} value */
-export async function valueViewer(value) {
+/** @param {Bytes} value @param {string} [format] The format to begin with, if the value has it. */
+export async function valueViewer(value, format) {
   if (!value) return note("The value is empty.");
   const text = decode(value);
   const [json, tree] = [indentJson(text), await fieldTree(value)];
@@ -66,7 +66,7 @@ export async function valueViewer(value) {
       fill(body, render());
     }),
   );
-  choices[0].click();
+  (choices.find((choice) => choice.textContent === format) ?? choices[0]).click();
   return el("div", "stack", el("div", { className: "choices", role: "group", ariaLabel: "Format" }, ...choices), body);
 }
 
