@@ -134,10 +134,9 @@ def move_to_tls(release: Release) -> None:
     release.lose_volumes(1)
     release.check(3)
 
-    require_refusal(lambda: release.upgrade(3, "auth.peer.secureTransport=true"), "hooks failed")
-    log = release.kubectl("logs", f"job/{NAME}-leave")
-    if "has another scheme" not in log:
-        raise Failure(f"the job has failed for another reason: {log}")
+    # With TLS for clients too, the job cannot ask the members for their URLs.
+    both = "auth.peer.secureTransport=true,auth.client.secureTransport=true,auth.client.useAutoTLS=true"
+    require_refusal(lambda: release.upgrade(3, both), f"set {PLAIN}")
 
     run_section(release, "Turn on TLS in an existing release")
     release.check(3)
@@ -146,6 +145,13 @@ def move_to_tls(release: Release) -> None:
     members = json.loads(release.etcdctl(0, "member", "list", "--write-out=json"))["members"]
     if not all(member["peerURLs"][0].startswith("https:") for member in members):
         raise Failure(f"some members have no TLS: {members}")
+
+    release.step("helm rollback to this chart's revision without TLS")
+    require_refusal(lambda: release.helm("rollback", "db", "2"), f"{NAME}-leave")
+    log = release.kubectl("logs", f"job/{NAME}-leave")
+    if "has another scheme" not in log:
+        raise Failure(f"the job has failed for another reason: {log}")
+    release.check(4)
 
 
 def reinstall_plain_release(release: Release) -> None:

@@ -45,14 +45,7 @@ with another scheme they would not reach each other.
 {{- define "etcd.chosenPeerScheme" -}}
 {{- include "etcd.requireCluster" . }}
 {{- $name := include "etcd.fullname" . }}
-{{- $scheme := "" }}
-{{- range dig "spec" "template" "spec" "containers" list (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
-{{- range .env }}
-{{- if eq .name "ETCD_INITIAL_ADVERTISE_PEER_URLS" }}
-{{- $scheme = $scheme | default (regexFind "^https?" (toString .value)) }}
-{{- end }}
-{{- end }}
-{{- end }}
+{{- $scheme := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | include "etcd.peerSchemeOf" }}
 {{- /* The generated secret outlasts an uninstall, and shows that the kept volumes have TLS. */}}
 {{- if not (or $scheme (lookup "v1" "Secret" .Release.Namespace (include "etcd.peerSecret" .))) }}
 {{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
@@ -62,6 +55,29 @@ with another scheme they would not reach each other.
 {{- end }}
 {{- end }}
 {{- $scheme | default "https" }}
+{{- end }}
+
+{{/* Refuses a rolling update to another scheme. The job checks that too, but only if it can log in. */}}
+{{- define "etcd.requireSamePeerScheme" -}}
+{{- $pods := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "etcd.fullname" .) }}
+{{- $before := include "etcd.peerSchemeOf" $pods }}
+{{- $after := include "etcd.peerTls" . | fromYaml | include "etcd.scheme" }}
+{{- if and $before (ne $before $after) (gt (int $pods.spec.replicas) 0) (gt (int .Values.replicaCount) 0) }}
+{{- fail (printf "the members use %s between them, and a rolling update to %s would cost the quorum; set auth.peer.secureTransport=%t, or change the scheme as in docs/operate/helm-security.md" $before $after (eq $before "https")) }}
+{{- end }}
+{{- end }}
+
+{{/* The scheme of the peer URLs in a StatefulSet, which may be Bitnami's. Empty if there is none. */}}
+{{- define "etcd.peerSchemeOf" -}}
+{{- $scheme := "" }}
+{{- range dig "spec" "template" "spec" "containers" list . }}
+{{- range .env }}
+{{- if eq .name "ETCD_INITIAL_ADVERTISE_PEER_URLS" }}
+{{- $scheme = $scheme | default (regexFind "^https?" (toString .value)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $scheme }}
 {{- end }}
 
 {{/* The URL scheme for a port's settings. */}}

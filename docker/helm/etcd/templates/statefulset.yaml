@@ -1,5 +1,6 @@
 {{- $name := include "etcd.fullname" . }}
 {{- $peer := include "etcd.peerTls" . | fromYaml }}
+{{- include "etcd.requireSamePeerScheme" . }}
 {{- $certificates := dict "client" (include "etcd.clientTls" . | fromYaml) "peer" $peer }}
 apiVersion: apps/v1
 kind: StatefulSet
