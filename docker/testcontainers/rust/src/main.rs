@@ -18,7 +18,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .with_host_config_modifier(publish_on_loopback)
         .start()?;
     // Any etcd client can connect to this address.
-    let address = format!("{}:{}", stele.get_host()?, stele.get_host_port_ipv4(2379)?);
+    let address = format!("127.0.0.1:{}", stele.get_host_port_ipv4(2379)?);
     let mut connection = TcpStream::connect(address)?;
     connection.write_all(b"GET /health HTTP/1.1\r\nHost: stele\r\nConnection: close\r\n\r\n")?;
     let mut answer = String::new();
