@@ -71,7 +71,8 @@ make_deb() {
     gzip --best --no-name deb/usr/share/man/man1/*
     mv deb/usr/share/zsh/{site-functions,vendor-completions}
     mv deb/usr/share/doc/stele/{LICENSE,copyright}
-    install -D -m 0644 "$here/deb/default" deb/etc/default/stele
+    # The file may get secrets, such as a bucket's keys.
+    install -D -m 0600 "$here/deb/default" deb/etc/default/stele
     install -D -t deb/DEBIAN "$here"/deb/{postinst,prerm,postrm}
     # Runs postinst when etcd-client is removed, so that it links our etcdctl in its place.
     echo 'interest-noawait /usr/bin/etcdctl' >deb/DEBIAN/triggers

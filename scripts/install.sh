@@ -23,6 +23,9 @@ ln -sf ../../../bin/stele "$root/lib/stele/bin/etcd"
 ln -sf ../../../bin/stele "$root/lib/stele/bin/etcdutl"
 unit=$(<"$repository/docs/stele.service")
 write lib/systemd/system/stele.service <<<"${unit//\/usr\/local/"$prefix"}"
+# The unit's options may have secrets, and the manual of 0.7.0 left them readable by all.
+options=${DESTDIR:-}/etc/default/stele
+if [[ -O $options && $(stat --dereference --format %a "$options") == 644 ]]; then chmod 600 "$options"; fi
 "$stele" man --out-dir "$root/share/man/man1"
 "$stele" completion bash | write share/bash-completion/completions/stele
 "$stele" completion zsh | write share/zsh/site-functions/_stele

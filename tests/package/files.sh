@@ -55,6 +55,7 @@ pass "notices and SBOM"
 [[ $(dpkg-deb --field "$deb" Depends) == *libc6* ]]
 dpkg-deb --extract "$deb" "$scratch/deb"
 grep -qx ExecStart=/usr/bin/stele "$scratch/deb/usr/lib/systemd/system/stele.service"
+equals "the mode of the options" 600 "$(stat --format %a "$scratch/deb/etc/default/stele")"
 [[ -s $scratch/deb/usr/share/doc/stele/docs/operate/backup.md ]]
 "$repository/tests/package/links.py" "$scratch/deb/usr/share/doc/stele"
 pass "the .deb"
@@ -93,7 +94,9 @@ in_root --purge stele
 [[ ! -L $root/usr/bin/etcdctl ]]
 pass "etcdctl, with and without etcd-client"
 
+install -D -m 644 /dev/null "$scratch/a b/etc/default/stele"
 make -s -C "$repository" install server="$scratch/bin/stele" DESTDIR="$scratch/a b" PREFIX=/opt/s
+equals "the mode of earlier options" 600 "$(stat --format %a "$scratch/a b/etc/default/stele")"
 equals "installed programs" stele "$(ls "$scratch/a b/opt/s/bin")"
 [[ -x "$scratch/a b/opt/s/lib/stele/bin/etcd" ]]
 grep -qx ExecStart=/opt/s/bin/stele "$scratch/a b/opt/s/lib/systemd/system/stele.service"
