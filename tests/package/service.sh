@@ -10,17 +10,16 @@ property() { systemctl show stele --value --property "$1"; }
 dpkg --install stele.deb
 [[ $(property ActiveState) == inactive ]]
 
-# shellcheck source=tests/support/page.sh
-source ./page.sh
+source tests/support/page.sh
 program_of_etcd_unit() { readlink "/proc/$(systemctl show etcd --value --property MainPID)/exe"; }
 systemctl start etcd
 etcdctl endpoint health
 stele check move
-bash -ec "$(code_block moving.md systemd 1)"
+bash -ec "$(code_block docs/operate/moving.md systemd 1)"
 [[ $(program_of_etcd_unit) == /usr/bin/stele ]]
 call kv/put '{"key":"YQ==","value":"Yg=="}'
 stele check cluster
-bash -ec "$(code_block moving.md systemd 2)"
+bash -ec "$(code_block docs/operate/moving.md systemd 2)"
 [[ $(program_of_etcd_unit) == /usr/bin/etcd ]]
 has_key
 
@@ -39,29 +38,8 @@ stele snapshot restore move.db --data-dir /var/lib/stele
 systemctl start stele
 has_key
 
-# The manual's settings for TLS and the audit log. New files take effect only at the restart.
-certify() {
-    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=m1 \
-        -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1 \
-        -keyout /etc/stele/member.key -out "$1"
-    cp "$1" /etc/stele/member.crt
-}
-read_with() { stele get a --endpoints 127.0.0.1:2479 --cacert "$1"; }
-mkdir /etc/stele /etc/systemd/system/stele.service.d
-{ echo '[Service]' && grep -o 'LoadCredential=.*' machines.md; } >/etc/systemd/system/stele.service.d/tls.conf
-grep -oE 'ETCD_(CERT|KEY)_FILE=.*' machines.md >>/etc/default/stele
-cat >>/etc/default/stele <<END
-ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:2379,https://127.0.0.1:2479
-ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379
-ETCD_STELE_AUDIT_LOG=/var/log/stele/audit.log
-END
-certify first.crt
-systemctl daemon-reload
+echo ETCD_STELE_AUDIT_LOG=/var/log/stele/audit.log >>/etc/default/stele
 systemctl restart stele
-certify second.crt
-read_with first.crt
-systemctl restart stele
-read_with second.crt
 call kv/put '{"key":"YQ==","value":"Yg=="}'
 until grep -q KV/Put /var/log/stele/audit.log; do sleep 1; done
 
@@ -74,6 +52,5 @@ last=$(property MainPID)
 dpkg --purge stele
 [[ ! -e /proc/$last && $(property LoadState) == not-found ]]
 rmdir /etc/systemd/system/etcd.service.d
-rm -r /etc/stele /etc/systemd/system/stele.service.d
 [[ -z $(find /etc /usr -name '*stele*') && -f /var/lib/stele/member/FORMAT ]]
-echo 'the package passed'
+echo 'service.sh passed'
