@@ -6,5 +6,5 @@ code_block() {
     awk -v heading="## $2" -v wanted="$3" '/^## / { inside = $0 == heading }
         inside && /^```/ { fences++; next }
         inside && fences == 2 * wanted - 1 { print; found = 1 }
-        END { exit !found }' "$1"
+        END { if (!found) print FILENAME " has no block " wanted " in " heading >"/dev/stderr"; exit !found }' "$1"
 }
