@@ -60,6 +60,9 @@ expect 'the console by default' off "$(has_console 2379 || echo off)"
 run_compose_block 2
 for port in 2379 22379 32379; do in_time "the console on port $port" has_console $port; done
 expect 'the data stays' hello "$(etcdctl get greeting --print-value-only)"
+expect 'the console under a rebound name' 403 "$(curl --silent --output /dev/null --write-out '%{http_code}' --data '{}' \
+    --header 'stele-console: 1' --header 'origin: http://rebound.test:2379' --header 'host: rebound.test:2379' \
+    http://localhost:2379/console/api/Console.Session)"
 
 published() { compose ps --quiet | xargs -n 1 docker port | sed 's/.* //' | sort | xargs; }
 expect 'the ports by default' '127.0.0.1:22379 127.0.0.1:2379 127.0.0.1:32379' "$(published)"
