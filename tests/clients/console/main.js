@@ -6,5 +6,6 @@ import { browser } from "./browser.js";
 describe("console", async () => {
   after(() => browser.close());
   const views = ["overview", "keys", "edits", "history", "kubernetes", "conflicts", "cluster"];
-  for (const part of [...views, "outages", "access", "logins", "permissions", "tour"]) await import(`./${part}.js`);
+  const users = ["access", "logins", "permissions", "other_sites"];
+  for (const part of [...views, "outages", ...users, "tour"]) await import(`./${part}.js`);
 });
