@@ -8,13 +8,14 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 rounds=${1:-10}
 members=(stele1 stele2 stele3) ports=(2379 22379 32379)
+host=${STELE_PUBLISH_ADDRESS:-127.0.0.1}
 etcdctl=${ETCDCTL:-etcdctl}
 scratch=$(mktemp -d)
 prefix=chaos/$(date +%s)/
 
 compose() { docker compose -f cluster.yaml "$@"; }
 # Runs etcdctl against a random member.
-client() { "$etcdctl" --endpoints "localhost:${ports[RANDOM % 3]}" --command-timeout 3s "$@" 2>>"$scratch/errors"; }
+client() { "$etcdctl" --endpoints "$host:${ports[RANDOM % 3]}" --command-timeout 3s "$@" 2>>"$scratch/errors"; }
 
 write_and_read() {
     local number=0 found
@@ -73,7 +74,7 @@ done
 touch "$scratch/stop"
 wait "$writer"
 for _ in {1..30}; do
-    "$etcdctl" --endpoints "localhost:${ports[0]}" get --prefix "$prefix" --print-value-only \
+    "$etcdctl" --endpoints "$host:${ports[0]}" get --prefix "$prefix" --print-value-only \
         >"$scratch/found" 2>>"$scratch/errors" && break
     sleep 1
 done

@@ -80,6 +80,10 @@ fails_with "a new CA for clients" auth.client.existingSecret \
     render --set auth.client.secureTransport=true,auth.client.useAutoTLS=true
 pass "without a cluster, the chart neither guesses nor generates a CA"
 
+fails_with "clients' certificates without a CA" "turn enableAuthentication off" \
+    render --set auth.client.secureTransport=true,auth.client.useAutoTLS=true,auth.client.enableAuthentication=true
+pass "a check of the clients is not dropped silently"
+
 # variable NAME [OPTION]...: prints the value of that variable of the members.
 variable() { object StatefulSet "${@:2}" | sed -n "/name: $1\$/{n;p}" | field value; }
 equals "the peers' CA" /opt/etcd/certs/peer/ca.crt "$(variable ETCD_PEER_TRUSTED_CA_FILE)"

@@ -7,6 +7,9 @@ auth.client or auth.peer, completed by what the chart chooses or generates.
 {{- define "etcd.clientTls" -}}
 {{- $tls := deepCopy .Values.auth.client }}
 {{- if and $tls.secureTransport $tls.useAutoTLS }}
+{{- if $tls.enableAuthentication }}
+{{- fail "auth.client.enableAuthentication needs a CA that signs the clients' certificates, and useAutoTLS has none; set auth.client.existingSecret in place of useAutoTLS, or turn enableAuthentication off" }}
+{{- end }}
 {{- $tls = include "etcd.generatedTls" (printf "%s-client-tls" (include "etcd.fullname" .)) | fromYaml }}
 {{- end }}
 {{- toYaml $tls }}

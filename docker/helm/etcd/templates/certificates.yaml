@@ -1,6 +1,6 @@
 {{- /*
 For each port that needs it: a CA, and one certificate that all pods share. The CA's key is dropped, so it
-signs nothing else. An upgrade keeps the secret, and generates it again if it was deleted.
+signs nothing else. An upgrade keeps the secret, and generates it again if it or its annotation was deleted.
 */}}
 {{- $service := include "etcd.fullname" . }}
 {{- $inNamespace := printf "%s.%s" $service .Release.Namespace }}
