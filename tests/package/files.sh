@@ -94,6 +94,18 @@ in_root --purge stele
 [[ ! -L $root/usr/bin/etcdctl ]]
 pass "etcdctl, with and without etcd-client"
 
+mkdir -p "$scratch/former/DEBIAN"
+stand_in 'Package: stele' | sed 's/^Version: 1/Version: 0.7.0/' >"$scratch/former/DEBIAN/control"
+echo /etc/default/stele >"$scratch/former/DEBIAN/conffiles"
+install -D -m 644 "$scratch/deb/etc/default/stele" "$scratch/former/etc/default/stele"
+dpkg-deb --root-owner-group --build "$scratch/former" >/dev/null
+in_root --install "$scratch/former.deb"
+echo AWS_SECRET_ACCESS_KEY=secret >>"$root/etc/default/stele"
+in_root --install "$deb"
+grep -q AWS_SECRET_ACCESS_KEY "$root/etc/default/stele"
+equals "the mode of the options after an upgrade" 600 "$(stat --format %a "$root/etc/default/stele")"
+pass "an upgrade from 0.7.0 closes the options"
+
 install -D -m 644 /dev/null "$scratch/a b/etc/default/stele"
 make -s -C "$repository" install server="$scratch/bin/stele" DESTDIR="$scratch/a b" PREFIX=/opt/s
 equals "the mode of earlier options" 600 "$(stat --format %a "$scratch/a b/etc/default/stele")"
