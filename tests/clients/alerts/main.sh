@@ -3,6 +3,7 @@
 # must raise none, and each fault must raise the same alerts as with real etcd (STELE_SERVER=etcd).
 #
 # stele's own alerts in docker/monitoring are checked too: space, certificates, damage and the archive.
+# dashboard.sh checks what the dashboard says about the archive.
 #
 # An alert normally fires after some minutes; here it counts as soon as its condition is true. We
 # skip the latency alerts, which a busy machine would trigger, and the four-hour growth forecast.
@@ -79,6 +80,7 @@ near_limit() { query 'ALERTS{alertname="SteleQuotaNear"}' | grep --count SteleQu
 equals 'members near their limit at first' 0 "$(near_limit)"
 is_stele() { [[ $(query stele_space_limit_bytes) == *'=>'* ]]; }
 if is_stele; then
+    "$here/dashboard.sh"
     # damage.yaml assumes that these series exist before any damage.
     contains 'sound members' '=> 3 ' "$(query 'count(stele_member_damaged == 0)')"
     contains 'three kinds of repair on each member' '=> 9 ' \
