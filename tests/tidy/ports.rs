@@ -23,7 +23,8 @@ fn ports_are_published_on_loopback() {
     paths.extend([root.join("compose.yaml"), root.join("Makefile")]);
     paths.extend(entries(&root.join(".github/workflows")));
 
-    let (mut wrong, mut checked) = (Vec::new(), 0);
+    let mut wrong = Vec::new();
+    let mut checked = 0;
     for path in paths.iter().filter(|path| !path.ends_with(file!())) {
         let bytes = fs::read(path).expect("a file of the project can be read");
         let text = String::from_utf8_lossy(&bytes);
@@ -129,7 +130,8 @@ impl Published {
 /// Finds the options `-p`, `-P`, `--publish` and `--publish-all`.
 fn in_commands(text: &str) -> Vec<Published> {
     let mut ports = Vec::new();
-    let (mut names_engine, mut is_run) = (false, false);
+    let mut names_engine = false;
+    let mut is_run = false;
     for (index, line) in text.lines().enumerate() {
         let words = line.split([' ', '`', '(', '"', '\'', '=']);
         let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
@@ -193,7 +195,8 @@ fn in_compose(text: &str) -> Vec<Published> {
             continue;
         }
 
-        let (value, below) = (value.trim(), &lines[index + 1..]);
+        let value = value.trim();
+        let below = &lines[index + 1..];
         let entries = if value.starts_with('*') {
             // An alias hides its ports, so it never passes.
             vec![value.to_owned()]
@@ -221,7 +224,8 @@ fn without_comment(line: &str) -> &str {
 /// Splits a YAML list. `text` begins after its opening bracket.
 fn entries_in_brackets(text: &str) -> Vec<String> {
     let mut entries = Vec::new();
-    let (mut start, mut depth) = (0, 0);
+    let mut start = 0;
+    let mut depth = 0;
     for (at, character) in text.char_indices() {
         match character {
             ',' | ']' if depth == 0 => {
