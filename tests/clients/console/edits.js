@@ -18,9 +18,10 @@ async function saveAgain(tab) {
 }
 
 /** The server applies the next transaction, but its reply does not reach the page. */
-function loseNextReply(page) {
+function loseNextReply(page, meanwhile = () => {}) {
   async function lose(route) {
     await route.fetch();
+    await meanwhile();
     await route.abort();
   }
   return page.route("**/api/KV.Txn", lose, { times: 1 });
@@ -127,4 +128,58 @@ scenario("Back closes the dialog of the view that it leaves", {}, async ({ tab, 
   await tab.sees("0 leases");
   await tab.seesNo("dialog");
   assert.equal((await server.get("a")).value, base64("old"));
+});
+
+scenario("the second half of a double click confirms nothing", {}, async ({ tab, page, server }) => {
+  await server.put("a", "old");
+  await tab.open("keys?key=a");
+  await tab.use("Delete");
+  await page.locator("dialog button.bad").hover();
+  await page.mouse.down({ clickCount: 2 });
+  await page.mouse.up({ clickCount: 2 });
+  assert.equal(await page.locator("dialog button:enabled").count(), 2);
+  assert.equal((await server.get("a"))?.value, base64("old"));
+  await page.locator("dialog button.bad").click();
+  await tab.sees("This key does not exist.");
+});
+
+scenario("after a lost reply, Create asks before it creates a key twice", {}, async ({ tab, page, server }) => {
+  for (const key of ["deleted", "compacted"]) {
+    await tab.open(`keys?prefix=${key}`);
+    await tab.sees(key, "h2");
+    await tab.use("New key");
+    await loseNextReply(page, async () => {
+      const { header } = await server.call("kv/deleterange", { key: base64(key) });
+      if (key === "compacted") await server.call("kv/compaction", { revision: header.revision, physical: true });
+    });
+    await tab.use("Create");
+    await tab.sees("may or may not", "dialog");
+    await tab.use("Create");
+    await tab.sees("somebody may have deleted this key", "dialog");
+    assert.equal(await server.get(key), undefined);
+    await tab.use("Create it again");
+    await tab.sees("Version1", "dl");
+  }
+});
+
+scenario("a conflict after a lost reply does not hide the first attempt", {}, async ({ tab, page, server }) => {
+  await server.put("a", "old");
+  await startEdit(tab, "a", "mine");
+  await loseNextReply(page, () => server.put("a", "theirs"));
+  await tab.use("Save");
+  await tab.sees("may or may not", "dialog");
+  await tab.use("Save");
+  await tab.sees("somebody has changed this key", "dialog");
+  await tab.sees("Your earlier attempt may have been applied.", "dialog");
+});
+
+scenario("the value cannot be changed while it is being saved", {}, async ({ tab, page, server }) => {
+  await server.put("a", "old");
+  await startEdit(tab, "a", "mine");
+  server.process.kill("SIGSTOP");
+  await tab.use("Save");
+  await page.locator("textarea").press("x");
+  assert.equal(await page.inputValue("textarea"), "mine");
+  server.process.kill("SIGCONT");
+  await tab.sees("mine", "pre");
 });

@@ -112,13 +112,15 @@ scenario("a watch misses nothing when the server restarts", {}, async ({ tab, pa
   assert.deepEqual(await tab.texts("tbody tr"), ["3createdmeanwhile", "2createdbefore"]);
 });
 
-scenario("a watch continues after a compaction, and says so", {}, async ({ tab, server }) => {
+scenario("a watch continues after a compaction, and says so", {}, async ({ tab, page, server }) => {
   await tab.open("live?prefix=/quiet/");
   await tab.sees("Watching");
-  await server.put("other", "");
-  await server.call("kv/compaction", { revision: await server.put("other", "") });
+  await page.context().setOffline(true);
   await server.kill();
   await server.start();
+  await server.put("other", "");
+  await server.call("kv/compaction", { revision: await server.put("other", "") });
+  await page.context().setOffline(false);
   await server.put("/quiet/key", "");
   await tab.sees("Changes before revision 3 may be missing");
   await tab.sees("/quiet/key", "tr");
@@ -204,4 +206,40 @@ scenario("Live shows whole keys on a phone", {}, async ({ tab, page, server }) =
   const box = await page.getByRole("link", { name: key }).boundingBox();
   assert(box.x + box.width <= 360, `the key is at ${JSON.stringify(box)}`);
   await tab.checkAccessibility();
+});
+
+scenario("a compaction that a watch has seen is no gap when it connects again", {}, async ({ tab, page, server }) => {
+  await tab.open("live?prefix=/quiet/");
+  await tab.sees("Watching");
+  await server.put("other", "");
+  // The page shows no progress, so wait until it parses the message.
+  await page.evaluate(() => {
+    const { parse } = JSON;
+    JSON.parse = (text) => {
+      globalThis.hasProgress ||= text.includes('"revision":"3"');
+      return parse(text);
+    };
+  });
+  await server.call("kv/compaction", { revision: await server.put("other", "") });
+  await page.waitForFunction(() => globalThis.hasProgress);
+  await server.kill();
+  await server.start();
+  await server.put("/quiet/key", "");
+  await tab.sees("/quiet/key", "tr");
+  assert.doesNotMatch(await page.innerText("main"), /may be missing/);
+});
+
+scenario("a revision that is compacted while History is open says so", {}, async ({ tab, page, server }) => {
+  await server.fill(4, (number) => ["key", `${number}`], 1);
+  await tab.open("history");
+  await tab.sees("1 difference");
+  await server.call("kv/compaction", { revision: 4 });
+  await page.locator(".changes button").nth(2).press("Enter");
+  await tab.sees("Revision 3 has been compacted. The oldest kept revision is 4.", "[role=alert]");
+
+  await tab.use("Refresh");
+  await tab.sees("Revisions 4 to 5 are kept");
+  await page.getByRole("spinbutton", { name: "To revision" }).fill("2");
+  await page.keyboard.press("Enter");
+  await tab.sees("Revision 2 has been compacted.", "[role=alert]");
 });

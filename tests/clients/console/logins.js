@@ -150,3 +150,30 @@ scenario("a password replaces the page of a certificate's user", certified, asyn
   await tab.sees("bob", "header");
   await assertNothingPrivate(page);
 });
+
+scenario("typing that an expired login interrupts is not sent as a name", secure, async ({ tab, page, server }) => {
+  await openPrivateKey({ tab, server });
+  await tab.use("Edit");
+  await tab.type("Value", "password=");
+  await expireRoot(server);
+  await tab.sees("Your session has expired.");
+  await page.keyboard.type(`${PRIVATE}\n`);
+  await assertNothingPrivate(page);
+  await tab.checkAccessibility();
+});
+
+scenario("the browser's history does not hold the text of a search", {}, async ({ tab, page }) => {
+  await tab.open("keys");
+  await page.getByLabel("Search").fill(PRIVATE);
+  await tab.use("Find");
+  await tab.sees("Found 0");
+  assert(!(await page.evaluate(() => JSON.stringify(history.state))).includes(PRIVATE));
+});
+
+scenario("the header forgets the user when authentication is turned off", secure, async ({ tab, server }) => {
+  await tab.open("cluster");
+  await tab.sees("Sign out", "header");
+  await server.call("auth/disable");
+  await tab.seesNo("header", "Sign out");
+  await tab.sees("Healthy");
+});

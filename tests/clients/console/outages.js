@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { scenario } from "./browser.js";
+import { base64 } from "./server.js";
 
 const NOTICE = "[role=alert]";
 
@@ -91,4 +92,65 @@ scenario("a failed snapshot does not say that it is being received", {}, async (
   await tab.sees("The server cannot be reached.");
   assert.doesNotMatch(await page.innerText("main"), /Receiving/);
   await tab.sees("no file was saved", "[role=status]");
+});
+
+scenario("Live starts again when the store has been wiped", {}, async ({ tab, server }) => {
+  await server.fill(5, () => ["key", ""], 1);
+  await tab.open("live");
+  await tab.sees("Watching");
+  await tab.sees("revision 6", "header");
+  await server.wipe();
+  await tab.sees("The store has been wiped", NOTICE);
+  await tab.sees("Watching", "main > :not([aria-busy]) [role=status]");
+  await server.put("fresh", "");
+  await tab.sees("fresh", "tr");
+});
+
+scenario("a dialog writes nothing to a store that has been wiped", {}, async ({ tab, page, server }) => {
+  await server.put("key", "old store");
+  await server.put("other", "");
+  await tab.open("keys?key=key");
+  await tab.sees("revision 3", "header");
+  await tab.use("Edit");
+  // Stops the polls, so that Save is the first to meet the new store.
+  await page.evaluate(() => Object.defineProperty(document, "hidden", { value: true }));
+  await server.wipe();
+  await server.put("key", "new store");
+  await tab.use("Save");
+  await tab.seesNo("dialog");
+  assert.equal((await server.get("key")).value, base64("new store"));
+  await tab.sees("new store", "pre");
+});
+
+scenario("Live replaces a connection that has been silent for a minute", {}, async ({ tab, page, server }) => {
+  await page.clock.install();
+  await page.route("**/api/Watch.Watch", () => {}, { times: 1 });
+  await Promise.all([page.waitForRequest("**/api/Watch.Watch"), tab.open("live")]);
+  await server.put("missed", "");
+  await page.clock.fastForward("01:01");
+  await tab.sees("missed", "tr");
+
+  await Promise.all([page.waitForRequest("**/api/Watch.Watch"), page.clock.fastForward("01:01")]);
+  await server.put("later", "");
+  await tab.sees("later", "tr");
+  assert.deepEqual(await tab.texts("tbody tr"), ["3createdlater", "2createdmissed"]);
+});
+
+scenario("a tab that returns from the background says how old it is", {}, async ({ tab, page, server }) => {
+  await page.clock.install({ time: new Date(2030, 11, 31, 12) });
+  await tab.open("users");
+  await tab.sees("Roles");
+  await tab.sees("stele-1", "header");
+  await page.evaluate(() => Object.defineProperty(document, "hidden", { value: true, configurable: true }));
+  server.process.kill("SIGSTOP");
+  await page.clock.pauseAt(new Date(2031, 0, 1, 12));
+  await page.evaluate(() => {
+    delete document.hidden;
+    document.dispatchEvent(new Event("visibilitychange"));
+  });
+  await tab.sees(/Not up to date since .*2030/, NOTICE);
+  await tab.sees(/As of .*2030/, ".time");
+  server.process.kill("SIGCONT");
+  await page.clock.resume();
+  await tab.seesNo(NOTICE, "Not up to date");
 });

@@ -56,3 +56,20 @@ scenario("only the writes that a user's roles allow are offered", secure, async 
   await tab.sees("Changes of this revision below /a/", "a");
   assert.deepEqual(await offered(), []);
 });
+
+scenario("Cluster follows the loss of the root role", secure, async ({ tab, server }) => {
+  await server.addUser("ann");
+  await server.call("auth/user/grant", { user: "ann", role: "root" });
+  await tab.open("cluster", "ann");
+  await tab.sees("Download snapshot");
+  await server.call("auth/user/revoke", { name: "ann", role: "root" });
+  await tab.sees("need the root role");
+  await tab.sees("Healthy");
+});
+
+scenario("a denial says when it was given", secure, async ({ tab, server }) => {
+  await server.addUser("ann");
+  await tab.open("keys?key=a", "ann");
+  await tab.sees(/Your permissionsAs of \d/, ".card");
+  await tab.sees(/You may not read this key.As of \d/, ".detail");
+});

@@ -100,6 +100,13 @@ class Server {
     }
   }
 
+  /** Starts again with an empty store. */
+  async wipe() {
+    await this.kill();
+    rmSync(join(this.directory, "data"), { recursive: true });
+    await this.start();
+  }
+
   async remove() {
     await this.kill();
     rmSync(this.directory, { recursive: true });

@@ -9,6 +9,8 @@ const UNAVAILABLE = 14;
 /** Errors that mean the user must sign in. As in etcd, only their messages identify them. */
 export const NEEDS_LOGIN = /user name is empty|invalid auth token|revision of auth store is old/;
 
+const COMPACTED = /required revision has been compacted/;
+
 /** A connection can die without an error. The server itself gives up on a request much sooner. */
 const CALL_TIMEOUT_MILLISECONDS = 60_000;
 
@@ -34,7 +36,8 @@ export class CallError extends Error {
   /** @param {{message: string, code?: number}} status */
   constructor({ message, code }) {
     const isDenial = code === PERMISSION_DENIED;
-    super(isDenial ? "Your roles do not allow this. The Users view lists your permissions." : message);
+    const text = COMPACTED.test(message) ? "This revision has been compacted meanwhile." : message;
+    super(isDenial ? "Your roles do not allow this. The Users view lists your permissions." : text);
     this.code = code;
   }
 }

@@ -25,6 +25,8 @@ const VIEWS = [
   { name: "users", title: "Users", load: async () => (await import("./users.js")).usersView },
 ];
 
+const STORE_REPLACED = "The store has been wiped, restored or replaced, so this view has been loaded again.";
+
 export class Frame {
   #links = VIEWS.map(({ title }) => viewLink(title));
   #accountBar = el("div", "bar");
@@ -32,8 +34,13 @@ export class Frame {
   #failure = el("div", "toast");
   #faultsLine = el("p", { role: "status" });
   #dialogs = el("div");
+  /** @type {import("./route.js").Searches} */
+  #searches = new Map();
+  /** @type {Session | undefined} The session that the view was built for. */
+  #session;
   #content;
   #account;
+  #checkStore;
 
   /** @param {Account} account @param {AbortSignal} signal Aborted when the frame is dropped. */
   constructor(account, signal) {
@@ -41,7 +48,15 @@ export class Frame {
     this.#content = new Slot(signal);
     // A failure is about the last action, so the next action takes it away.
     this.#content.element.onclick = () => fill(this.#failure);
-    const member = watchMember(signal);
+    const member = watchMember(
+      signal,
+      (session) => this.#followSession(session),
+      () => {
+        navigate(location.hash);
+        this.showFailure(STORE_REPLACED);
+      },
+    );
+    this.#checkStore = member.checkStore;
     const controls = el("div", "bar", this.#accountBar, themeButton());
     this.element = el(
       "div",
@@ -54,7 +69,7 @@ export class Frame {
   }
 
   showView() {
-    const { view: name, place, search } = currentRoute();
+    const { view: name, place, search } = currentRoute(this.#searches);
     const view = VIEWS.find((each) => each.name === name) ?? VIEWS[0];
     for (const [index, each] of VIEWS.entries()) {
       this.#links[index].href = address(each.name, { prefix: place.prefix });
@@ -66,8 +81,9 @@ export class Frame {
     this.#content.show(async (signal) => {
       // The session is a promise, so that the view's own calls need not wait for it.
       const session = this.#loadSession(signal);
-      const remember = addressUpdater(view.name, signal);
-      const visit = { prefix: "", ...place, search, session, signal, dialogs: this.#dialogs, remember };
+      const remember = addressUpdater(view.name, this.#searches, signal);
+      const owner = { signal, dialogs: this.#dialogs, checkStore: this.#checkStore };
+      const visit = { prefix: "", ...place, search, session, remember, ...owner };
       const building = view.load().then((build) => build(visit), networkFailure);
       const [elements] = await Promise.all([building, this.#showFaults(visit)]);
       return elements;
@@ -89,9 +105,21 @@ export class Frame {
     fill(this.#failure, problem(error), dismiss);
   }
 
+  /**
+   * Loads the view again when the user gains or loses the root role, but keeps an open dialog's input.
+   * @param {Session} session
+   */
+  #followSession({ user = "", is_unrestricted }) {
+    if (!this.#session) return;
+    if (user !== (this.#session.user ?? "")) return this.#account.identify(user);
+    const hasDialog = !this.element.isConnected || this.#dialogs.hasChildNodes();
+    if (!hasDialog && is_unrestricted !== this.#session.is_unrestricted) navigate(location.hash);
+  }
+
   /** @param {AbortSignal} signal */
   async #loadSession(signal) {
     const session = await call("Console.Session", {}, signal);
+    this.#session = session;
     const { identify, signIn, signOut } = this.#account;
     identify(session.user ?? "");
     fill(

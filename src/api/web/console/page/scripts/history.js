@@ -63,8 +63,9 @@ async function historyPanels(visit) {
     markSelected();
     results.show(async (signal) => {
       await sleep(REST_MILLISECONDS);
-      signal.throwIfAborted();
-      const comparison = { prefix, from: from.get(), to: to.get() };
+      const obstacle = whyNotComparable(first, last, await call("Console.Session", {}, signal));
+      if (obstacle) return [problem(obstacle)];
+      const comparison = { prefix, from: first, to: last };
       visit.remember(comparison);
       return differencesPanel(comparison, { ...visit, signal }, refresh);
     });
@@ -77,7 +78,7 @@ async function historyPanels(visit) {
   const last = Number(visit.to ?? (visit.from ? session.revision : changes.newest));
   const first = Number(visit.from ?? Math.max(1, last - 1));
   const hasNothingToShow = !visit.from && !visit.to && !changes.newest;
-  const obstacle = whyNotReadable(last, session) ?? whyNotReadable(first, session);
+  const obstacle = whyNotComparable(first, last, session);
   if (obstacle) {
     from.set(Number(session.revision));
     to.set(Number(session.revision));
@@ -89,9 +90,12 @@ async function historyPanels(visit) {
   return el("div", "split history", list.element, el("div", "stack", results.element, sliders));
 }
 
+/** @param {number} first @param {number} last @param {Session} session */
+const whyNotComparable = (first, last, session) => whyNotReadable(last, session) ?? whyNotReadable(first, session);
+
 /** @param {number} revision @param {Session} session */
 function whyNotReadable(revision, { oldest_revision: oldest, revision: newest }) {
-  if (!Number.isInteger(revision) || revision < 1) return "A revision in the address must be a number from 1 on.";
+  if (!Number.isInteger(revision) || revision < 1) return "A revision must be a number from 1 on.";
   if (revision > Number(newest)) {
     return `Revision ${count(revision)} does not exist yet. The newest revision is ${count(newest)}.`;
   }
@@ -102,7 +106,7 @@ function whyNotReadable(revision, { oldest_revision: oldest, revision: newest })
 }
 
 /**
- * A slider, plus a field for typing the exact revision. Both are limited to readable revisions.
+ * A slider, plus a field for typing the exact revision. The slider is limited to readable revisions.
  * @param {string} name @param {(revision: number) => void} onMove
  */
 function revisionSlider(name, onMove) {
@@ -112,8 +116,7 @@ function revisionSlider(name, onMove) {
     element: el("div", "bar slider", field(name, exact), slider),
     get: () => slider.valueAsNumber,
     set(/** @type {number} */ revision) {
-      slider.value = String(revision);
-      exact.value = slider.value;
+      for (const input of [slider, exact]) input.value = String(revision);
     },
     limit(/** @type {Session} */ { oldest_revision: min, revision: max }) {
       for (const input of [slider, exact]) Object.assign(input, { max, min });

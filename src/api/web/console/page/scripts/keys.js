@@ -4,7 +4,7 @@ import { call, hasCode, networkFailure, PERMISSION_DENIED } from "./api.js";
 import { escapeLine, parseEscaped } from "./bytes.js";
 import { button, el, facts, field, fill, form, keyInput, note } from "./dom.js";
 import { count, label, plural, rate, size } from "./format.js";
-import { poll, Slot } from "./loading.js";
+import { asOf, poll, Slot } from "./loading.js";
 import { explainDenial, Permissions } from "./permissions.js";
 import { link, prefixForm } from "./route.js";
 import { Tree } from "./tree.js";
@@ -113,7 +113,7 @@ async function detailPanel(key, isPrefix, visit, signal) {
     return await keyPanel(key, visit, signal);
   } catch (error) {
     if (!hasCode(error, PERMISSION_DENIED)) throw error;
-    return [note(isPrefix ? "Open a prefix that you may read." : "You may not read this key.")];
+    return [note(isPrefix ? "Open a prefix that you may read." : "You may not read this key."), asOf()];
   }
 }
 

@@ -78,7 +78,7 @@ async function remainingTime(ID, signal) {
 /** @param {unknown} error */
 function explainDeniedList(error) {
   if (!hasCode(error, PERMISSION_DENIED)) throw error;
-  return [note("To list the leases, you need read access to all keys that have a lease.")];
+  return [note("To list the leases, you need read access to all keys that have a lease."), asOf()];
 }
 
 /** @param {AbortSignal} signal */

@@ -15,6 +15,9 @@ const KEPT_EVENTS = 100;
 const DRAW_MILLISECONDS = 250;
 const RECONNECT_MILLISECONDS = 1000;
 
+/** A dead connection looks like a quiet prefix, so a watch connects again after this long without a message. */
+const SILENCE_MILLISECONDS = 60_000;
+
 /** @param {import("./route.js").Visit} visit */
 export async function liveView({ prefix, signal, ...visit }) {
   const { revision } = await visit.session;
@@ -67,17 +70,26 @@ function changesPanel(prefix, revision, onEnd, signal) {
  */
 async function watch(prefix, revision, onEvents, state, signal) {
   // Request fragments, so that a deletion of a million keys does not arrive as one message.
-  const create_request = { ...prefixRange(prefix), start_revision: Number(revision) + 1, fragment: true };
+  // Progress keeps the start revision of a quiet prefix ahead of compactions.
+  const options = { fragment: true, progress_notify: true };
+  const create_request = { ...prefixRange(prefix), start_revision: Number(revision) + 1, ...options };
   // The number of events since `start_revision` that have already been reported. If the connection
   // breaks between fragments, the server resends these events, and they must be skipped.
   let reported = 0;
   let gap = "";
   for (;;) {
-    const connected = AbortSignal.any([signal, connection.ofWatches.signal]);
+    const silence = new AbortController();
+    const connected = AbortSignal.any([signal, connection.ofWatches.signal, silence.signal]);
     const { token } = connection;
+    const startTimer = () => setTimeout(() => silence.abort(), SILENCE_MILLISECONDS);
+    let timer = startTimer();
+    let hasConnected = false;
     try {
       let received = 0;
       for await (const { events = [], ...response } of stream("Watch.Watch", { create_request }, connected)) {
+        clearTimeout(timer);
+        timer = startTimer();
+        hasConnected = true;
         if (response.compact_revision) {
           [create_request.start_revision, reported] = [Number(response.compact_revision), 0];
           gap = `. Changes before revision ${count(response.compact_revision)} may be missing: they were compacted.`;
@@ -97,10 +109,18 @@ async function watch(prefix, revision, onEvents, state, signal) {
           create_request.start_revision = Number(events.at(-1)?.kv.mod_revision) + 1;
           [reported, received] = [reported - received, 0];
         }
+        const progress = Number(response.header.revision) + 1;
+        if (!events.length && !response.created && progress > create_request.start_revision) {
+          [create_request.start_revision, reported] = [progress, 0];
+        }
       }
     } catch (error) {
       if (signal.aborted || !(connected.aborted || isOutage(error))) throw error;
+    } finally {
+      clearTimeout(timer);
     }
+    // Screen readers would announce each routine reconnection.
+    if (silence.signal.aborted && hasConnected) continue;
     setText(state, "Reconnecting…");
     await sleep(RECONNECT_MILLISECONDS);
   }

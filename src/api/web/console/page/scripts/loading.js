@@ -48,11 +48,8 @@ export class Slot {
       attempt.abort();
       if (signal.aborted) return;
 
-      const failure = [problem(error)];
-      if (isOutage(error)) {
-        failure.push(note("The console keeps trying."));
-        sleepUntilVisible(RETRY_MILLISECONDS).then(() => this.#attempt(load, signal));
-      }
+      const failure = [problem(error), isOutage(error) ? note("The console keeps trying.") : asOf()];
+      if (isOutage(error)) sleepUntilVisible(RETRY_MILLISECONDS).then(() => this.#attempt(load, signal));
       // Screen readers would announce the same error after each attempt.
       const isRepeated = !this.element.ariaBusy && this.element.firstChild?.isEqualNode(failure[0]);
       if (!isRepeated) this.#fill(failure);
@@ -86,22 +83,25 @@ export function later(signal, load) {
 export function poll(signal, refresh, options = {}) {
   const { milliseconds = REFRESH_MILLISECONDS, firstMilliseconds = milliseconds, onStale } = options;
   const notice = el("p", { className: "stale", role: "alert" });
-  let refreshed = clockTime();
+  let refreshed = new Date();
 
   /** @param {string} reason */
   function markStale(reason) {
     if (signal.aborted) return;
-    setText(notice, `Not up to date since ${refreshed}. ${reason}`);
+    setText(notice, `Not up to date since ${refreshed.toLocaleString()}. ${reason}`);
     onStale?.();
   }
 
   async function repeat() {
     if (signal.aborted) return;
+    // The tab has been in the background, or the computer asleep.
+    const isOverdue = Date.now() - refreshed.getTime() > milliseconds + SLOW_REFRESH_MILLISECONDS;
+    if (isOverdue && !notice.textContent) markStale("Waiting for the server.");
     const markSlow = () => notice.textContent || markStale("The server does not answer.");
     const timer = setTimeout(markSlow, SLOW_REFRESH_MILLISECONDS);
     try {
       await refresh();
-      refreshed = clockTime();
+      refreshed = new Date();
       setText(notice, "");
     } catch (error) {
       markStale(/** @type {Error} */ (error).message);
@@ -114,9 +114,7 @@ export function poll(signal, refresh, options = {}) {
 }
 
 /** Dates content that has just been read, and is not refreshed by itself. */
-export const asOf = () => el("p", "muted time", `As of ${clockTime()}`);
-
-const clockTime = () => new Date().toLocaleTimeString();
+export const asOf = () => el("p", "muted time", `As of ${new Date().toLocaleString()}`);
 
 /** @param {number} milliseconds */
 async function sleepUntilVisible(milliseconds) {

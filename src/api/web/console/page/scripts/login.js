@@ -6,13 +6,14 @@ import { el, field, note } from "./dom.js";
 
 /**
  * Resolves to undefined if the user cancels.
- * @param {boolean} hasExpired
+ * @param {string | false} interruption Why the dialog interrupts the user. This text takes the focus,
+ *   because the rest of what the user is typing would reach the server's log as a name.
  */
-export async function askForLogin(hasExpired) {
+export async function askForLogin(interruption) {
   const name = el("input", { required: true, autocomplete: "username", autocapitalize: "off" });
   const password = el("input", { type: "password", autocomplete: "current-password" });
   const content = [
-    hasExpired && note("Your session has expired. Sign in as the same user to continue where you were."),
+    interruption && el("p", { className: "muted", tabIndex: -1, autofocus: true }, interruption),
     !isSecureContext && note("This connection is not encrypted, so others on the network can read the password."),
     field("User", name),
     field("Password", password),

@@ -60,7 +60,10 @@ async function changeUser(isRefused) {
   showPlaceTo(undefined);
   interruptWatches();
 
-  const login = await askForLogin(isRefused && connection.token !== "");
+  const reason = connection.token
+    ? "Your session has expired. Sign in as the same user to continue where you were."
+    : "The server now asks for a password.";
+  const login = await askForLogin(isRefused && currentUser !== undefined && reason);
   if (!login && isRefused) return showSignedOut();
 
   const { user, token } = login ?? { user: currentUser, token: connection.token };

@@ -101,7 +101,7 @@ type Responses = {
   "Lease.LeaseTimeToLive": { TTL?: Int64 };
   "Maintenance.Snapshot": { blob?: Base64 };
   "Maintenance.Status": {
-    header: { member_id: Int64; revision: Int64 };
+    header: { cluster_id: Int64; member_id: Int64; revision: Int64 };
     version: string;
     leader?: Int64;
     raftTerm?: Int64;
@@ -119,6 +119,8 @@ type Responses = {
   "Space.Usage": { header: { revision: Int64 }; usage?: Usage; growth?: Growth };
   "Space.WriteRateList": { rates?: { prefix?: Base64; bytes_per_second: Int64 }[] };
   "Watch.Watch": {
+    header: { revision: Int64 };
+    created?: true;
     events?: WatchEvent[];
     fragment?: true;
     canceled?: true;

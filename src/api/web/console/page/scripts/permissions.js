@@ -5,6 +5,7 @@ import { call, connection, hasCode, networkFailure, PERMISSION_DENIED } from "./
 import { prefixRange } from "./bytes.js";
 import { el, problem } from "./dom.js";
 import { label } from "./format.js";
+import { asOf } from "./loading.js";
 import { revisionLink } from "./route.js";
 
 /** @typedef {{start: Bytes, end: Bytes}} KeySpan The keys from `start` to before `end`. */
@@ -91,5 +92,10 @@ export async function explainDenial(error, view, session, signal) {
   const { user = "" } = await session;
   const { permissionsOf } = await import("./users.js").catch(networkFailure);
   const permissions = await permissionsOf(user, view, signal);
-  return [problem("You may not read all keys with this prefix."), el("h2", {}, "Your permissions"), permissions];
+  return [
+    problem("You may not read all keys with this prefix."),
+    el("h2", {}, "Your permissions"),
+    asOf(),
+    permissions,
+  ];
 }

@@ -10,8 +10,9 @@ import { label } from "./format.js";
 
 /**
  * @typedef {{prefix?: Bytes, key?: Bytes, separator?: Bytes, from?: Int64 | number, to?: Int64 | number}} Place
- * @typedef {{text: string, inValues: boolean}} Search Not in the URL, because it may be a part of a secret value.
- * @typedef {{owner?: string, hiddenHash?: string, search?: Search}} EntryState
+ * @typedef {{text: string, inValues: boolean}} Search Not in the browser's history, because it may be a secret.
+ * @typedef {Map<number | undefined, Search>} Searches The searches of one frame, by the ids that the entries hold.
+ * @typedef {{owner?: string, hiddenHash?: string, searchId?: number}} EntryState
  * @typedef {(place: Place, search?: Search) => void} Remember
  * @typedef {{prefix: Bytes, search?: Search, session: Promise<Session>, remember: Remember}} VisitDetails
  * @typedef {Place & VisitDetails & import("./dialog.js").DialogOwner} Visit
@@ -20,10 +21,11 @@ import { label } from "./format.js";
 /** @returns {EntryState} */
 const entryState = () => history.state ?? {};
 
-export function currentRoute() {
+/** @param {Searches} searches */
+export function currentRoute(searches) {
   const [view, query] = location.hash.slice(1).split("?");
   const entries = [...new URLSearchParams(query)].map(([name, value]) => [name, parseEscaped(value)]);
-  const search = isPlaceHidden() ? undefined : entryState().search;
+  const search = isPlaceHidden() ? undefined : searches.get(entryState().searchId);
   return { view, place: /** @type {Place} */ (Object.fromEntries(entries)), search };
 }
 
@@ -33,11 +35,11 @@ export function currentRoute() {
  * @param {string | undefined} user
  */
 export function showPlaceTo(user) {
-  const { owner, hiddenHash: hash = location.hash, search } = entryState();
+  const { owner, hiddenHash: hash = location.hash, searchId } = entryState();
   if (!owner || owner === user) {
-    if (user) history.replaceState({ owner: user, search }, "", hash);
+    if (user) history.replaceState({ owner: user, searchId }, "", hash);
   } else if (user === undefined) {
-    history.replaceState({ owner, hiddenHash: hash, search }, "", withoutPlace(hash));
+    history.replaceState({ owner, hiddenHash: hash, searchId }, "", withoutPlace(hash));
   } else {
     history.replaceState({ owner: user }, "", withoutPlace(hash));
   }
@@ -69,16 +71,19 @@ export function address(view, place) {
 /**
  * Returns a function that updates the current address without loading the view again. It does nothing
  * once the user has opened another address, which happens some time before the visit's signal is aborted.
- * @param {string} view @param {AbortSignal} signal @returns {Remember}
+ * @param {string} view @param {Searches} searches @param {AbortSignal} signal @returns {Remember}
  */
-export function addressUpdater(view, signal) {
+export function addressUpdater(view, searches, signal) {
   let ownHash = location.hash;
   return (place, search) => {
     if (signal.aborted || location.hash !== ownHash || isPlaceHidden()) return;
 
     const hash = address(view, place);
-    const isSame = hash === (ownHash || "#keys") && !search && !entryState().search;
-    if (!isSame) history.replaceState({ owner: entryState().owner, search }, "", hash);
+    const { owner, searchId: formerId } = entryState();
+    const searchId = search && (formerId ?? Math.random());
+    if (search) searches.set(searchId, search);
+    const isSame = hash === (ownHash || "#keys") && searchId === formerId;
+    if (!isSame) history.replaceState({ owner, searchId }, "", hash);
     ownHash = location.hash;
   };
 }
