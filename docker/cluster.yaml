@@ -37,8 +37,8 @@ x-environment: &environment
   ETCD_INITIAL_CLUSTER_TOKEN: stele-cluster
   # Passed on from your shell. `read` or `write` serves http://localhost:2379/console/.
   ETCD_STELE_CONSOLE:
-  # The web pages that may call. `loopback` also closes the console to rebound names.
-  ETCD_CORS: ${ETCD_CORS:-loopback}
+  # The web pages that may call; your shell can add origins. `loopback` closes the console to rebound names.
+  ETCD_CORS: loopback,${ETCD_CORS:-loopback}
 
 services:
   stele1:

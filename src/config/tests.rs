@@ -68,8 +68,7 @@ fn without_options_everything_has_its_default() {
     assert_eq!(connections.ping_timeout, Duration::from_secs(20));
     assert_eq!(connections.min_ping_interval, Duration::from_secs(5));
     assert_eq!(config.tls, None);
-    let loopback = Origins::parse(&["loopback".to_owned()]);
-    assert_eq!(Ok(&config.access.origins), loopback.as_ref());
+    assert_eq!(config.access.origins, Origins::default().on_localhost());
     assert_eq!(config.access.hosts, ["*"]);
     assert!(config.has_gateway);
     assert_eq!(config.heartbeat, Duration::from_millis(100));
@@ -519,8 +518,9 @@ fn a_file_replaces_flags_and_variables() {
     );
     let outputs = [LogOutput::Stdout, LogOutput::File("/var/log/stele".into())];
     assert_eq!(config.log.outputs, outputs);
-    let origins = ["https://a.example", "https://b.example"].map(String::from);
-    assert_eq!(Ok(config.access.origins), Origins::parse(&origins));
+    let named = ["https://a.example", "https://b.example"].map(String::from);
+    let origins = Origins::parse(&named).unwrap();
+    assert_eq!(config.access.origins, origins);
     // The notices are about the unknown key, the unused certificate and the feature gate.
     assert_eq!(config.notices.len(), 3, "{:?}", config.notices);
 

@@ -8,6 +8,7 @@ use http_body_util::BodyExt as _;
 
 use crate::support::ports::free_port;
 use crate::support::process::{Program, Server, Settings};
+use crate::support::wait::Wait;
 use crate::support::web::Web;
 
 const PUT: &str = r#"{"key":"YQ=="}"#;
@@ -123,4 +124,27 @@ async fn no_browser_may_use_the_members_protocol() {
     }
     let answer = send(&peer, "POST /leases", &[OTHER_SITE]).await;
     assert_eq!(answer.status, 403);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_on_localhost_refuses_its_console_under_a_rebound_name() {
+    let port = free_port();
+    let settings = Settings::new(Program::Stele)
+        .argument("--stele-console=read")
+        .argument("--cors=https://app.example")
+        .argument(&format!("--listen-client-urls=http://localhost:{port}"));
+    let mut server = Server::create(settings);
+    server.spawn();
+
+    let address = format!("localhost:{port}");
+    let wait = Wait::until("the member listens");
+    while Web::connect(&address).await.is_err() {
+        wait.again(server.log_tail()).await;
+    }
+    for (host, status) in [("localhost:1", 200), ("rebound.example:1", 403)] {
+        let origin = format!("http://{host}");
+        let headers = [("origin", origin.as_str()), ("host", host)];
+        let answer = send(&address, "GET /console/main.js", &headers).await;
+        assert_eq!(answer.status, status, "{host}");
+    }
 }

@@ -93,14 +93,17 @@ pub(crate) fn console(values: &FlagValues) -> Result<Option<ConsoleMode>, Config
 }
 
 pub(crate) fn access(values: &FlagValues) -> Result<AllowLists, ConfigError> {
-    let mut entries = values.get(flags::CORS);
-    // The default address has no other host name, so the console need not answer under one.
-    if entries.is_empty() && !values.is_given(flags::LISTEN_CLIENT_URLS.flag) {
-        entries.push("loopback".to_owned());
+    let origins = Origins::parse(&values.get(flags::CORS));
+    let mut origins = origins.or_else(|reason| invalid(format!("--cors: {reason}")))?;
+
+    let mut urls = values.get(flags::LISTEN_CLIENT_URLS);
+    urls.extend(values.get(flags::LISTEN_CLIENT_HTTP_URLS));
+    let addresses: Vec<_> = urls.iter().filter_map(Url::host_and_port).collect();
+    if !addresses.is_empty() && addresses.iter().all(|&(host, _)| host == "localhost") {
+        origins = origins.on_localhost();
     }
-    let origins = Origins::parse(&entries);
     Ok(AllowLists {
-        origins: origins.or_else(|reason| invalid(format!("--cors: {reason}")))?,
+        origins,
         hosts: values.get(flags::HOST_WHITELIST),
     })
 }

@@ -20,6 +20,8 @@ pub struct Origins {
     has_all: bool,
     /// The entry `loopback`.
     has_loopback: bool,
+    /// Whether the console is refused under host names that could be rebound.
+    limits_console: bool,
 }
 
 /// A request that has the header `Origin`.
@@ -65,7 +67,15 @@ impl Origins {
                 })?),
             }
         }
+        origins.limits_console = origins.has_loopback;
         Ok(origins)
+    }
+
+    /// For a member that has no host name except `localhost`, so its console needs none.
+    #[must_use]
+    pub fn on_localhost(mut self) -> Origins {
+        self.limits_console = true;
+        self
     }
 
     pub(super) fn has_all(&self) -> bool {
@@ -92,8 +102,8 @@ impl Origins {
         }
 
         // Without TLS, the console under a host name looks like a page that has rebound its name.
-        // The entry `loopback` refuses both.
-        if request.is_for_console && (request.is_tls || !self.has_loopback) {
+        // Both are served, or neither.
+        if request.is_for_console && (request.is_tls || !self.limits_console) {
             return PageAccess::OwnPage;
         }
         if request.has_certificate {
