@@ -80,8 +80,10 @@ fails_with "a new CA for clients" auth.client.existingSecret \
     render --set auth.client.secureTransport=true,auth.client.useAutoTLS=true
 pass "without a cluster, the chart neither guesses nor generates a CA"
 
-fails_with "clients' certificates without a CA" "turn enableAuthentication off" \
-    render --set auth.client.secureTransport=true,auth.client.useAutoTLS=true,auth.client.enableAuthentication=true
+for check in auth.client.enableAuthentication=true auth.client.caFilename=ca.crt; do
+    fails_with "$check without TLS" "need a CA" render --set $check
+    fails_with "$check without a CA" "need a CA" render --set $check,auth.client.secureTransport=true,auth.client.useAutoTLS=true
+done
 pass "a check of the clients is not dropped silently"
 
 # variable NAME [OPTION]...: prints the value of that variable of the members.

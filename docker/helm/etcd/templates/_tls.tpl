@@ -6,10 +6,10 @@ auth.client or auth.peer, completed by what the chart chooses or generates.
 {{/* auth.client, as YAML. The pods share one certificate even with useAutoTLS, so that scripts can verify it. */}}
 {{- define "etcd.clientTls" -}}
 {{- $tls := deepCopy .Values.auth.client }}
-{{- if and $tls.secureTransport $tls.useAutoTLS }}
-{{- if $tls.enableAuthentication }}
-{{- fail "auth.client.enableAuthentication needs a CA that signs the clients' certificates, and useAutoTLS has none; set auth.client.existingSecret in place of useAutoTLS, or turn enableAuthentication off" }}
+{{- if and (or $tls.enableAuthentication $tls.caFilename) (not (include "etcd.hasFiles" $tls)) }}
+{{- fail "auth.client.enableAuthentication and caFilename need a CA that signs the clients' certificates; set auth.client.secureTransport=true and auth.client.existingSecret, without useAutoTLS, or remove those two values" }}
 {{- end }}
+{{- if and $tls.secureTransport $tls.useAutoTLS }}
 {{- $tls = include "etcd.generatedTls" (printf "%s-client-tls" (include "etcd.fullname" .)) | fromYaml }}
 {{- end }}
 {{- toYaml $tls }}

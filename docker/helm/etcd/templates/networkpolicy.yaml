@@ -62,8 +62,8 @@ spec:
 {{- range (lookup "networking.k8s.io/v1" "NetworkPolicy" .root.Release.Namespace "").items }}
 {{- $selects := and (ne .metadata.name $.ownName) (has "Ingress" .spec.policyTypes) }}
 {{- range $key, $value := dig "spec" "podSelector" "matchLabels" dict . }}
-{{- $isPerPod := has $key (list "statefulset.kubernetes.io/pod-name" "apps.kubernetes.io/pod-index") }}
-{{- $selects = and $selects (or $isPerPod (eq (get $labels $key | toString) $value)) }}
+{{- $namesPod := and (eq $key "statefulset.kubernetes.io/pod-name") (hasPrefix (include "etcd.fullname" $.root) $value) }}
+{{- $selects = and $selects (or $namesPod (eq $key "apps.kubernetes.io/pod-index") (eq (get $labels $key | toString) $value)) }}
 {{- end }}
 {{- if $selects }}
 {{- $found = printf "the NetworkPolicy %s" .metadata.name }}
