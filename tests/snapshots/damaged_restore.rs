@@ -28,12 +28,13 @@ async fn a_shortened_manifest_does_not_start_a_new_cluster() {
     let whole = fs::read(&manifest).unwrap();
     let names = names_in(&state);
 
-    // RocksDB skips a record that is cut off, and reports no error. The last records list no file.
+    // RocksDB skips a record that is cut off, and reports no error. A cut is harmless only in last
+    // records that list no file. If a merge has written the last record, no cut is.
     let mut refusals = String::new();
     let records = manifest::records(&whole);
-    for count in 1..=records.len() {
-        let end = manifest::encode(&records[..count]).len();
-        fs::write(&manifest, &whole[..end - 1]).unwrap();
+    let cuts = (1..=records.len()).map(|count| manifest::encode(&records[..count]).len() - 1);
+    for end in cuts.chain([whole.len()]) {
+        fs::write(&manifest, &whole[..end]).unwrap();
         server.spawn();
         if server.wait_until_ready().await.is_ok() {
             break;

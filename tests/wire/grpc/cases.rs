@@ -217,7 +217,7 @@ impl Run {
         .await;
         // The number and the sizes of its chunks depend on the size of the database.
         let (_, snapshot) = self.transcripts.last_mut().unwrap();
-        snapshot.retain(|line| line != "a long message");
+        snapshot.retain(|line| line != "a long message" && !line.starts_with("a message in "));
         snapshot.dedup();
     }
 
