@@ -112,3 +112,18 @@ async fn a_page_of_another_machine_cannot_write() {
     let response = web.send("POST", "/v3/kv/put", &headers, r#"{"key":"YQ=="}"#);
     assert_eq!(response.await.unwrap().status(), 403);
 }
+
+#[tokio::test]
+async fn a_page_under_a_rebound_name_cannot_call_the_console() {
+    let store = stele::embed::start(&["--stele-console=read"]).unwrap();
+    let address = store.endpoint().replace("http://", "");
+    let mut web = Web::connect(&address).await.unwrap();
+
+    let headers = [
+        ("origin".into(), "http://rebound.example:1".into()),
+        ("host".into(), "rebound.example:1".into()),
+        ("stele-console".into(), "1".into()),
+    ];
+    let response = web.send("POST", "/console/api/Console.Session", &headers, "{}");
+    assert_eq!(response.await.unwrap().status(), 403);
+}
