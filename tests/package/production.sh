@@ -99,6 +99,23 @@ served_certificate() {
     on "$1" "openssl s_client -connect 10.0.0.$1:2379 -cert /etc/stele/root.crt -key /etc/stele/root.key 2>/dev/null | openssl x509"
 }
 
+# start_without_tls MACHINE: starts a member of an open cluster, as the manual of 0.7.0 had it.
+start_without_tls() {
+    on "$1" "rm -r /etc/stele /etc/systemd/system/stele.service.d
+cat >/etc/default/stele <<END
+ETCD_NAME=m$1
+ETCD_LISTEN_CLIENT_URLS=http://10.0.0.$1:2379,http://127.0.0.1:2379
+ETCD_ADVERTISE_CLIENT_URLS=http://10.0.0.$1:2379
+ETCD_LISTEN_PEER_URLS=http://10.0.0.$1:2380
+ETCD_INITIAL_ADVERTISE_PEER_URLS=http://10.0.0.$1:2380
+ETCD_INITIAL_CLUSTER=m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380
+ETCD_INITIAL_CLUSTER_TOKEN=production
+ETCD_INITIAL_CLUSTER_STATE=auto
+END
+systemctl daemon-reload
+systemctl start --no-block stele"
+}
+
 dpkg --install stele.deb >/dev/null
 boot_machines 1 2 3 4
 
@@ -164,6 +181,14 @@ step 'Renew the certificates' 1 1 2 3
 [[ $(served_certificate 1) != "$former" ]]
 check_cluster 'Renew the certificates'
 
+mv ~/stele-keys ~/leaked-keys
+at_desk "$(page 'Make the certificates' 2)"
+for machine in 1 2 3; do on $machine "$(runbook 'Renew the certificates' 1 | sed '$d')"; done
+fails_with 'a certificate of the former CA' Error stele get kept --endpoints https://10.0.0.1:2379 \
+    --cacert ~/stele-keys/member-ca.crt --cert ~/leaked-keys/root.crt --key ~/leaked-keys/root.key
+at_desk "$(page 'Let an application in' 2)"
+check_cluster 'Replace the CAs'
+
 until_ok on 2 "grep -l $SECRET /var/backups/stele/etcd-?.db"
 on 2 'crontab -r'
 pass "backup.md's line for cron"
@@ -223,4 +248,19 @@ step "A member's data differs" 2 3
 step 'Restore a cluster' 1 3
 equals 'the new backup' right "$(on 3 'stele inspect backup.db get kept')"
 pass "A member's data differs"
+
+step 'Restore a cluster' 2 1 2 3
+for machine in 1 2 3; do start_without_tls $machine; done
+until_ok on 1 "stele put kept $SECRET"
+on 1 'stele snapshot save old.db'
+for machine in 1 2 3; do on $machine "$(runbook 'Restore a cluster' 2)"; done
+at_desk "$(page 'Make the certificates' 2)"
+for machine in 1 2 3; do set_up $machine; done
+connected 1 "$(runbook 'Restore a cluster' 1 | sed '1s/=.*/=old.db/')"
+step 'Restore a cluster' 3 1
+step 'Restore a cluster' 4 1 2 3
+on 1 "$(page 'Start the cluster' 2)"
+until_ok step 'Restore a cluster' 5 1
+check_ports
+check_cluster "upgrade.md's Closing a cluster on three machines"
 echo 'production.sh passed'
