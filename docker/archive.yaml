@@ -17,8 +17,8 @@ services:
     environment:
       # Passed on from your shell. `read` or `write` serves http://localhost:2379/console/.
       ETCD_STELE_CONSOLE:
-      # The web pages that may call; your shell can add origins. `loopback` closes the console to rebound names.
-      ETCD_CORS: loopback,${ETCD_CORS:-loopback}
+      # Passed on from your shell: the web pages that may call. By default, those on loopback may.
+      ETCD_CORS:
       AWS_ENDPOINT_URL: http://s3:9000
       AWS_ACCESS_KEY_ID: stele
       AWS_SECRET_ACCESS_KEY: ${S3_SECRET:?set it to a random password for the bucket, of at least 8 characters}

@@ -37,8 +37,8 @@ x-environment: &environment
   ETCD_INITIAL_CLUSTER_TOKEN: stele-cluster
   # Passed on from your shell. `read` or `write` serves http://localhost:2379/console/.
   ETCD_STELE_CONSOLE:
-  # The web pages that may call; your shell can add origins. `loopback` closes the console to rebound names.
-  ETCD_CORS: loopback,${ETCD_CORS:-loopback}
+  # Passed on from your shell: the web pages that may call. By default, those on loopback may.
+  ETCD_CORS:
 
 services:
   stele1:

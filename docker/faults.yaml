@@ -11,7 +11,6 @@ services:
     command:
       - --stele-chaos=${SEED:-1}
       - --stele-console=write
-      - --cors=loopback
       - --advertise-client-urls=http://stele:2379
       - --data-dir=/scratch/data
     # Every run starts with an empty store.

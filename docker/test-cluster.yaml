@@ -26,8 +26,8 @@ x-environment: &environment
   ETCD_INITIAL_CLUSTER: stele1=http://stele1-peer:2380,stele2=http://stele2-peer:2380,stele3=http://stele3-peer:2380
   # Lets gRPC clients leave a member that cannot serve.
   ETCD_STELE_REPORT_HEALTH: ${ETCD_STELE_REPORT_HEALTH:-true}
-  # The web pages that may call; your shell can add origins. `loopback` closes the console to rebound names.
-  ETCD_CORS: loopback,${ETCD_CORS:-loopback}
+  # Passed on from your shell: the web pages that may call. By default, those on loopback may.
+  ETCD_CORS:
   # Give these a value here. Without one, they come from your shell.
   ETCD_STELE_CONSOLE: # `read` or `write` serves http://localhost:2379/console/.
   ETCD_STELE_TAKE_TURNS: # The prefixes of contested keys.

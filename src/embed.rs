@@ -147,7 +147,6 @@ fn serve(
     ];
     let defaults = [
         "--listen-peer-urls=http://127.0.0.1:0",
-        "--cors=loopback",
         "--unsafe-no-fsync",
         "--stele-faults",
     ];

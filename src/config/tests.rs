@@ -68,7 +68,7 @@ fn without_options_everything_has_its_default() {
     assert_eq!(connections.ping_timeout, Duration::from_secs(20));
     assert_eq!(connections.min_ping_interval, Duration::from_secs(5));
     assert_eq!(config.tls, None);
-    assert_eq!(config.access.origins, Origins::default().on_localhost());
+    assert_eq!(config.access.origins, Origins::default());
     assert_eq!(config.access.hosts, ["*"]);
     assert!(config.has_gateway);
     assert_eq!(config.heartbeat, Duration::from_millis(100));

@@ -8,7 +8,6 @@ use http_body_util::BodyExt as _;
 
 use crate::support::ports::free_port;
 use crate::support::process::{Program, Server, Settings};
-use crate::support::wait::Wait;
 use crate::support::web::Web;
 
 const PUT: &str = r#"{"key":"YQ=="}"#;
@@ -127,24 +126,36 @@ async fn no_browser_may_use_the_members_protocol() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_on_localhost_refuses_its_console_under_a_rebound_name() {
-    let port = free_port();
-    let settings = Settings::new(Program::Stele)
-        .argument("--stele-console=read")
-        .argument("--cors=https://app.example")
-        .argument(&format!("--listen-client-urls=http://localhost:{port}"));
-    let mut server = Server::create(settings);
-    server.spawn();
+async fn the_console_under_a_host_name_needs_https_or_authentication() {
+    let settings = Settings::new(Program::Stele).argument("--stele-console=read");
+    let server = Server::start(settings).await;
+    let address = server.address();
+    let get_from = async |origin: &str| {
+        let headers = [("origin", origin), ("stele-console", "1")];
+        send(&address, "POST /console/api/KV.Range", &headers).await
+    };
 
-    let address = format!("localhost:{port}");
-    let wait = Wait::until("the member listens");
-    while Web::connect(&address).await.is_err() {
-        wait.again(server.log_tail()).await;
+    for origin in ["http://localhost:1", "http://10.0.0.1:1", "https://db"] {
+        assert_eq!(get_from(origin).await.status, 200, "{origin}");
     }
-    for (host, status) in [("localhost:1", 200), ("rebound.example:1", 403)] {
-        let origin = format!("http://{host}");
-        let headers = [("origin", origin.as_str()), ("host", host)];
-        let answer = send(&address, "GET /console/main.js", &headers).await;
-        assert_eq!(answer.status, status, "{host}");
+    let answer = get_from("http://rebound.example:1").await;
+    assert_eq!(answer.status, 403);
+    assert!(answer.text.contains("--cors"), "{}", answer.text);
+
+    let mut web = Web::connect(&address).await.unwrap();
+    for (path, body) in [
+        ("/v3/auth/user/add", r#"{"name":"root","password":"x"}"#),
+        ("/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#),
+        ("/v3/auth/enable", "{}"),
+    ] {
+        let response = web.send("POST", path, &[], body).await.unwrap();
+        assert_eq!(response.status(), 200, "{path}");
+        response.into_body().collect().await.unwrap();
     }
+    let answer = get_from("http://rebound.example:1").await;
+    assert!(
+        answer.text.contains("user name is empty"),
+        "{}",
+        answer.text
+    );
 }

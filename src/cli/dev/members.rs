@@ -123,7 +123,6 @@ impl DevMember {
             "--log-format=console",
             "--unsafe-no-fsync",
             "--stele-console=write",
-            "--cors=loopback",
             "--stele-faults",
             "--stele-fault-journal",
             "--stele-exit-with-parent",

@@ -206,7 +206,7 @@ fn parse_server_option(text: &str) -> Result<String, String> {
         _ if OWN_OPTIONS.iter().any(|own| option.starts_with(own)) => {
             Err("stele dev sets this option itself; see --host, --port and --chaos, or run `stele --stele-faults`".to_owned())
         }
-        // One more origin neither shuts out the local pages nor opens the console to rebound names.
+        // One more origin does not shut out the local pages.
         Some(("cors", origins)) if !origins.ends_with(",loopback") => Ok(format!("--cors={origins},loopback")),
         Some((name, value)) => Ok(format!("--{name}={value}")),
         None => Ok(format!("--{option}")),

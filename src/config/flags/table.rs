@@ -259,9 +259,8 @@ flags! {
         /// Comma-separated cipher suites to allow with TLS 1.2.
         CIPHER_SUITES: Vec<String> = flag("cipher-suites", "");
         /// Comma-separated origins of the web pages that may call, such as `https://example.com`.
-        /// By default, those on loopback may. The entry loopback allows them too, and refuses the
-        /// console under other host names without TLS. The entry * allows all pages. Only a named
-        /// origin may use a client certificate.
+        /// By default, those on loopback may. The entry loopback allows them too, and the entry *
+        /// allows all pages. Only a named origin may use a client certificate.
         CORS: Vec<String> = flag("cors", "");
         /// Comma-separated values that the Host header of an HTTP request without TLS may have.
         HOST_WHITELIST: Vec<String> = flag("host-whitelist", "*");

@@ -94,14 +94,7 @@ pub(crate) fn console(values: &FlagValues) -> Result<Option<ConsoleMode>, Config
 
 pub(crate) fn access(values: &FlagValues) -> Result<AllowLists, ConfigError> {
     let origins = Origins::parse(&values.get(flags::CORS));
-    let mut origins = origins.or_else(|reason| invalid(format!("--cors: {reason}")))?;
-
-    let mut urls = values.get(flags::LISTEN_CLIENT_URLS);
-    urls.extend(values.get(flags::LISTEN_CLIENT_HTTP_URLS));
-    let addresses: Vec<_> = urls.iter().filter_map(Url::host_and_port).collect();
-    if !addresses.is_empty() && addresses.iter().all(|&(host, _)| host == "localhost") {
-        origins = origins.on_localhost();
-    }
+    let origins = origins.or_else(|reason| invalid(format!("--cors: {reason}")))?;
     Ok(AllowLists {
         origins,
         hosts: values.get(flags::HOST_WHITELIST),

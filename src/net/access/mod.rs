@@ -55,6 +55,11 @@ pub struct AllowLists {
     pub hosts: Vec<String>,
 }
 
+/// Marks a request for the console that a page could have sent under a rebound name. The console
+/// refuses it while authentication is off.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NeedsLogin;
+
 /// Guards the paths of a client port.
 pub(crate) fn guard(access: Arc<AllowLists>, router: Router) -> Router {
     router.layer(middleware::from_fn_with_state(access, check))
@@ -99,7 +104,11 @@ pub(super) fn is_preflight<B>(request: &Request<B>) -> bool {
     request.method() == Method::OPTIONS && method.is_some()
 }
 
-async fn check(State(access): State<Arc<AllowLists>>, request: Request, next: Next) -> Response {
+async fn check(
+    State(access): State<Arc<AllowLists>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let client = client_of(&request);
     if !client.is_tls && !allows(&access.hosts, host_name(&request)) {
         let text = "The request's Host header is not allowed. To allow this host name, add it to \
@@ -111,6 +120,10 @@ async fn check(State(access): State<Arc<AllowLists>>, request: Request, next: Ne
     let origin = match judge(origins, &request) {
         Some(PageAccess::Refused(text)) => return refuse(&request, text),
         Some(PageAccess::OwnPage) => None,
+        Some(PageAccess::NeedsLogin) => {
+            request.extensions_mut().insert(NeedsLogin);
+            None
+        }
         _ if origins.has_all() && !client.has_certificate => Some(ANY_ORIGIN),
         Some(PageAccess::Allowed) => request.headers().get(header::ORIGIN).cloned(),
         // A browser could cache this response, and then hand it to any page.
@@ -145,14 +158,13 @@ fn judge(origins: &Origins, request: &Request) -> Option<PageAccess> {
     Some(origins.judge(&PageRequest {
         origin: origin.to_str().unwrap_or_default(),
         authority: authority(request),
-        is_tls: client.is_tls,
         has_certificate: client.has_certificate,
         is_for_console: request.uri().path().starts_with(CONSOLE) && !is_grpc_web(request),
     }))
 }
 
 /// Logs the refusal too, because a browser shows its page only that the request has failed.
-fn refuse(request: &Request, text: &'static str) -> Response {
+pub(crate) fn refuse(request: &Request, text: &'static str) -> Response {
     if let Some(omitted) = REFUSALS.admit(text, Instant::now()) {
         let origin = request.headers().get(header::ORIGIN);
         let origin = origin.and_then(|value| value.to_str().ok());

@@ -20,8 +20,6 @@ pub struct Origins {
     has_all: bool,
     /// The entry `loopback`.
     has_loopback: bool,
-    /// Whether the console is refused under host names that could be rebound.
-    limits_console: bool,
 }
 
 /// A request that has the header `Origin`.
@@ -29,7 +27,6 @@ pub(super) struct PageRequest<'a> {
     pub(super) origin: &'a str,
     /// The host and port that the browser has dialled.
     pub(super) authority: &'a str,
-    pub(super) is_tls: bool,
     pub(super) has_certificate: bool,
     /// Whether it is for the console, whose paths refuse other origins by themselves.
     pub(super) is_for_console: bool,
@@ -41,6 +38,9 @@ pub(super) enum PageAccess {
     Allowed,
     /// The page is served without CORS headers, so it must be the member's own to read anything.
     OwnPage,
+    /// The page is the console under a host name, or a page that has rebound its name. The two look
+    /// alike, but only the console's user can log in.
+    NeedsLogin,
     Refused(&'static str),
 }
 
@@ -67,15 +67,7 @@ impl Origins {
                 })?),
             }
         }
-        origins.limits_console = origins.has_loopback;
         Ok(origins)
-    }
-
-    /// For a member that has no host name except `localhost`, so its console needs none.
-    #[must_use]
-    pub fn on_localhost(mut self) -> Origins {
-        self.limits_console = true;
-        self
     }
 
     pub(super) fn has_all(&self) -> bool {
@@ -101,19 +93,22 @@ impl Origins {
             return PageAccess::Allowed;
         }
 
-        // Without TLS, the console under a host name looks like a page that has rebound its name.
-        // Both are served, or neither.
-        if request.is_for_console && (request.is_tls || !self.limits_console) {
+        // With HTTPS, the browser would refuse the certificate under a rebound name.
+        let is_host_name = host.parse::<IpAddr>().is_err() && !is_loopback(host);
+        let is_https = uri.scheme_str() == Some("https");
+        if request.is_for_console && (is_https || !is_host_name) {
             return PageAccess::OwnPage;
         }
         if request.has_certificate {
             return PageAccess::Refused(NOT_NAMED);
         }
+        if request.is_for_console {
+            return PageAccess::NeedsLogin;
+        }
 
         // Some WebSocket libraries send the server's URL as their origin.
         let is_same_origin = uri.authority().is_some_and(|it| it == request.authority);
-        let can_be_rebound = host.parse::<IpAddr>().is_err() && !is_loopback(host);
-        if is_same_origin && !can_be_rebound {
+        if is_same_origin && !is_host_name {
             return PageAccess::OwnPage;
         }
         PageAccess::Refused(NOT_ALLOWED)
@@ -151,13 +146,12 @@ mod tests {
         Origins::parse(&entries)
     }
 
-    /// `request` has the origin, the dialled authority, and any of `tls`, `certificate`, `console`.
+    /// `request` has the origin, the dialled authority, and any of `certificate` and `console`.
     fn judge(list: &str, request: &str) -> PageAccess {
         let words: Vec<&str> = request.split(' ').collect();
         parse(list).unwrap().judge(&PageRequest {
             origin: words[0],
             authority: words[1],
-            is_tls: words.contains(&"tls"),
             has_certificate: words.contains(&"certificate"),
             is_for_console: words.contains(&"console"),
         })
@@ -213,26 +207,34 @@ mod tests {
         let refused = PageAccess::Refused(NOT_NAMED);
         for list in ["", "*", "loopback", "*,https://b.example"] {
             for origin in ["https://a.example", "http://localhost", "https://[::1]:1"] {
-                let request = format!("{origin} [::1]:1 tls certificate");
+                let request = format!("{origin} [::1]:1 certificate");
                 assert_eq!(judge(list, &request), refused, "{list} {origin}");
             }
         }
-        let request = "https://b.example db:1 tls certificate";
+        let request = "https://b.example db:1 certificate";
         assert_eq!(judge("*,https://b.example", request), PageAccess::Allowed);
     }
 
     #[test]
-    fn the_console_works_under_any_name_unless_loopback_is_given() {
+    fn the_console_needs_a_login_only_under_a_name_that_can_be_rebound() {
         let plain = "http://db:2379 db:2379 console";
-        assert_eq!(judge("", plain), PageAccess::OwnPage);
-        assert_eq!(judge("https://a.example", plain), PageAccess::OwnPage);
-        assert_eq!(judge("loopback", plain), PageAccess::Refused(NOT_ALLOWED));
+        assert_eq!(judge("", plain), PageAccess::NeedsLogin);
+        assert_eq!(judge("https://a.example", plain), PageAccess::NeedsLogin);
+        assert_eq!(judge("http://db:2379", plain), PageAccess::Allowed);
         for request in [
-            "https://db:2379 db:2379 console tls certificate",
+            "https://db:2379 db:2379 console certificate",
+            "https://proxy db:2379 console",
             "http://10.0.0.1:2379 10.0.0.1:2379 console",
         ] {
-            assert_eq!(judge("loopback", request), PageAccess::OwnPage, "{request}");
+            assert_eq!(judge("", request), PageAccess::OwnPage, "{request}");
         }
+    }
+
+    /// The proxy's certificate would act as the login of a rebound page.
+    #[test]
+    fn a_plain_proxy_with_a_certificate_must_be_named() {
+        let request = "http://proxy db:2379 console certificate";
+        assert_eq!(judge("", request), PageAccess::Refused(NOT_NAMED));
     }
 
     #[test]

@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { test } from "node:test";
 import { chromium } from "playwright-core";
-import { base64, certificate, createCluster } from "./server.js";
+import { base64, certificate, createCluster, PASSWORD } from "./server.js";
 
 const NOTHING = { read: [], written: [] };
 const WITH_CERTIFICATES = ["--client-cert-auth", `--trusted-ca-file=${certificate("users-ca")}`];
@@ -119,22 +119,24 @@ withSite("a rebound page cannot read the raft log at the peer port", {}, async (
   assert.equal(await statusWith({ "accept-language": "" }), 403);
 });
 
-withSite("the console works under any host name", { mode: "read" }, async ({ page, server }) => {
+withSite("with authentication, the console works under any host name", { mode: "read" }, async ({ page, server }) => {
+  await server.enableAuth();
   await page.goto(`${server.url.replace("127.0.0.1", "db.test")}/console/#keys?key=secret`);
+  await page.getByRole("textbox", { name: "User", exact: true }).fill("root");
+  await page.getByRole("textbox", { name: "Password", exact: true }).fill(PASSWORD);
+  await page.keyboard.press("Enter");
   await page.locator("pre", { hasText: "hidden" }).waitFor();
-  assert.deepEqual(await access(page, server, `${rebound(server)}/version`, rebound(server)), NOTHING);
 });
 
-withSite(
-  "with --cors=loopback, a rebound page cannot call the console",
-  { mode: "read", flags: () => ["--cors=loopback"] },
-  async ({ page, server }) => {
-    await page.goto(`${rebound(server)}/version`);
-    const options = { method: "POST", headers: { "stele-console": "1" }, body: "{}" };
-    const call = async (options) => (await fetch("/console/api/Console.Session", options)).status;
-    assert.equal(await page.evaluate(call, options), 403);
+withSite("by default, a rebound page cannot call the console", { mode: "read" }, async ({ page, server }) => {
+  await page.goto(`${rebound(server)}/version`);
+  const options = { method: "POST", headers: { "stele-console": "1" }, body: "{}" };
+  const call = async (options) => (await fetch("/console/api/Console.Session", options)).status;
+  assert.equal(await page.evaluate(call, options), 403);
 
-    await page.goto(`${server.url}/console/#keys?key=secret`);
-    await page.locator("pre", { hasText: "hidden" }).waitFor();
-  },
-);
+  await page.goto(`${rebound(server)}/console/#keys?key=secret`);
+  await page.getByText("add the page's origin to --cors").first().waitFor();
+
+  await page.goto(`${server.url}/console/#keys?key=secret`);
+  await page.locator("pre", { hasText: "hidden" }).waitFor();
+});

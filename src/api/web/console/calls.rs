@@ -14,7 +14,9 @@ use http::{HeaderMap, StatusCode};
 
 use super::{Console, ConsoleMode};
 use crate::api::web::gateway::GatewayMethod;
+use crate::api::web::member::RouteState;
 use crate::net::ClientInfo;
+use crate::net::access::{NeedsLogin, refuse};
 use crate::net::response::{error, not_found};
 use crate::proto::with_methods;
 
@@ -52,10 +54,23 @@ static METHODS: LazyLock<HashMap<String, (GatewayMethod, ConsoleMode)>> = LazyLo
 /// Without this header, nginx holds back a watch's events until its buffer is full.
 const NO_BUFFERING: (&str, &str) = ("x-accel-buffering", "no");
 
-pub(super) async fn respond(console: Console, name: String, mut request: Request) -> Response {
+const NEEDS_LOGIN: &str = "Under a host name, the console needs either HTTPS or authentication. \
+                           Open it under localhost or an IP address, or add the page's origin to \
+                           --cors.";
+
+pub(super) async fn respond(
+    console: Console,
+    state: RouteState,
+    name: String,
+    mut request: Request,
+) -> Response {
     if !is_from_own_page(request.headers()) {
         let text = "Only the console's own page may call this path. Other clients use /v3/.";
         return error(StatusCode::FORBIDDEN, text);
+    }
+    let is_auth_enabled = state.member().is_some_and(|it| it.is_auth_enabled());
+    if request.extensions().get::<NeedsLogin>().is_some() && !is_auth_enabled {
+        return refuse(&request, NEEDS_LOGIN);
     }
     let Some((method, needed)) = METHODS.get(&name) else {
         return not_found();

@@ -7,7 +7,7 @@ mod calls;
 mod files;
 
 use axum::Router;
-use axum::extract::Path;
+use axum::extract::{Path, State};
 use axum::middleware::map_response;
 use axum::response::{Redirect, Response};
 use axum::routing::{get, post};
@@ -50,7 +50,8 @@ pub struct Console {
 impl Console {
     pub(super) fn routes(self) -> Router<RouteState> {
         let file = async |Path(name): Path<String>| files::respond(&name);
-        let call = move |Path(name), request| calls::respond(self, name, request);
+        let call =
+            move |State(state), Path(name), request| calls::respond(self, state, name, request);
         Router::new()
             // The redirects are relative, so that they also work behind a proxy that adds a path
             // prefix.
