@@ -17,7 +17,7 @@ use super::ring::Ring;
 use super::shared::{HubShared, WATCHERS_PER_LOCK};
 use super::source::EventSource;
 use super::stream::{self, Responses, StreamHandle};
-use super::waiting::BURST_RESPONSES;
+use super::waiting::FLOOD_RESPONSES;
 use crate::state::mvcc::RevisionEvents;
 
 /// The limits of the hub's memory.
@@ -147,15 +147,15 @@ impl Hub {
 
     /// Opens a stream. Returns a handle for the client's requests and a receiver for the responses.
     pub fn open_stream(&self) -> (StreamHandle, Responses) {
-        self.open_stream_with(BURST_RESPONSES)
+        self.open_stream_with(FLOOD_RESPONSES)
     }
 
-    /// Opens a stream on which events join their waiting responses once `burst_responses` wait.
-    pub(super) fn open_stream_with(&self, burst_responses: usize) -> (StreamHandle, Responses) {
+    /// Opens a stream on which a flood begins with `flood_responses`.
+    pub(super) fn open_stream_with(&self, flood_responses: u32) -> (StreamHandle, Responses) {
         let queue = ResponseQueue::new(
             self.settings.queue_responses,
             self.settings.queue_bytes,
-            burst_responses,
+            flood_responses,
         );
         stream::open(&self.shared, Arc::new(queue))
     }

@@ -59,3 +59,4 @@ pub use messages::{
 pub use released::History;
 pub use stream::{Responses, StreamHandle};
 pub(crate) use unread::UnreadEvents;
+pub(crate) use waiting::FLOOD_PAUSE;

@@ -89,10 +89,10 @@ impl ResponseQueue {
     pub(super) fn new(
         limit_responses: usize,
         limit_bytes: usize,
-        burst_responses: usize,
+        flood_responses: u32,
     ) -> ResponseQueue {
         let state = QueueState {
-            responses: WaitingResponses::new(burst_responses),
+            responses: WaitingResponses::new(flood_responses),
             sender: None,
             reader: None,
             has_parked: false,

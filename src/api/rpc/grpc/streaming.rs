@@ -131,8 +131,8 @@ impl Streaming {
 
     /// Lets messages that are ready together share a frame, for tonic's clients. Their library h2
     /// closes a connection that has some thousand small frames unread. Joined watch responses do
-    /// not make this needless: a put to some dozen watchers of a stream is no burst for the server,
-    /// but a busy client may leave hundreds of such puts unread.
+    /// not make this needless: they are joined only at high rates, but a busy client may leave
+    /// the events of many seconds unread.
     pub(super) fn share_frames(&self) {
         self.state.lock().shares_frames = true;
     }

@@ -2,14 +2,14 @@
 
 use futures_util::FutureExt as _;
 
-use super::super::waiting::BURST_RESPONSES;
+use super::super::waiting::FLOOD_RESPONSES;
 use super::*;
 
-/// A stream on which the second waiting response begins a burst, with watchers of these keys.
+/// A stream that is always in a flood, with watchers of these keys.
 fn start_bursts(keys: &[&str]) -> (Scripted, Arc<Hub>, StreamHandle, Responses) {
     let script = Scripted::default();
     let hub = hub(&script, HubSettings::default());
-    let (handle, mut responses) = hub.open_stream_with(1);
+    let (handle, mut responses) = hub.open_stream_with(0);
     for key in keys {
         handle.create(watch(key, 0).with_prev());
     }
@@ -23,44 +23,56 @@ fn event_counts(responses: &mut Responses) -> Vec<usize> {
 }
 
 #[test]
-fn a_client_that_keeps_up_gets_a_response_for_each_revision() {
+fn a_batch_of_a_thousand_revisions_has_a_response_for_each() {
     let (script, hub, handle, mut responses) = start(HubSettings::default());
     handle.create(watch("a", 0));
     responses.all();
-    let put_times = |count| {
-        for _ in 0..count {
-            script.put(&hub, "a");
-        }
-    };
 
-    put_times(BURST_RESPONSES);
-    assert_eq!(event_counts(&mut responses), [1; BURST_RESPONSES]);
-
-    put_times(BURST_RESPONSES + 1);
-    assert_eq!(event_counts(&mut responses), [BURST_RESPONSES + 1]);
-
-    put_times(2);
-    assert_eq!(event_counts(&mut responses), [2], "the burst goes on");
-
-    for _ in 1..BURST_RESPONSES {
-        put_times(1);
-        assert_eq!(event_counts(&mut responses), [1]);
+    for _ in 0..1000 {
+        script.put(&hub, "a");
     }
-    put_times(2);
-    assert_eq!(event_counts(&mut responses), [1, 1], "the burst is over");
+    assert_eq!(event_counts(&mut responses), [1; 1000]);
+    assert!(!responses.wants_pause());
 }
 
 #[test]
-fn the_sender_pauses_only_after_a_round_of_many_small_responses() {
+fn one_put_to_many_watchers_causes_no_pause() {
     let (script, hub, handle, mut responses) = start(HubSettings::default());
+    for _ in 0..2000 {
+        handle.create(watch("a", 0));
+    }
+    responses.all();
+
+    script.put(&hub, "a");
+    assert_eq!(event_counts(&mut responses), [1; 2000]);
+    assert!(!responses.wants_pause());
+}
+
+#[test]
+fn events_join_once_a_flood_has_begun() {
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
+    handle.create(watch("a", 0));
+    responses.all();
+
+    for _ in 0..FLOOD_RESPONSES + 500 {
+        script.put(&hub, "a");
+    }
+    let mut counts = event_counts(&mut responses);
+    assert_eq!(counts.pop(), Some(501));
+    assert_eq!(counts, [1; FLOOD_RESPONSES as usize - 1]);
+}
+
+#[test]
+fn the_sender_pauses_only_after_a_round_in_which_many_small_events_joined() {
+    let (script, hub, handle, mut responses) = start_bursts(&[]);
     handle.create(watch("a", 0));
     responses.all();
 
     let rounds = [
-        (BURST_RESPONSES, 1, false),
-        (BURST_RESPONSES + 1, 1, true),
+        (300, 1, false),
+        (301, 1, true),
         (1, 1, false),
-        (BURST_RESPONSES + 1, 10_000, false),
+        (301, 4000, false),
     ];
     for (puts, value_bytes, wants_pause) in rounds {
         script.lock().value_bytes = value_bytes;
@@ -188,7 +200,7 @@ fn an_event_with_an_unread_previous_value_keeps_its_own_response() {
 fn joined_events_fill_the_queue_like_any_others() {
     let script = Scripted::default();
     let hub = hub(&script, tiny());
-    let (handle, mut responses) = hub.open_stream_with(1);
+    let (handle, mut responses) = hub.open_stream_with(0);
     handle.create(watch("a", 0));
     responses.all();
     script.lock().value_bytes = 300;

@@ -63,8 +63,8 @@ impl Watched {
 
 impl Client {
     fn new(hub: &Hub, script: &Scripted) -> Client {
-        // These queues are short, so bursts must begin early.
-        let (handle, responses) = hub.open_stream_with(3);
+        // These queues are short, so only a permanent flood lets events join.
+        let (handle, responses) = hub.open_stream_with(0);
         Client {
             handle,
             responses,

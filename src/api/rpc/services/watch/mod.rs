@@ -25,7 +25,7 @@ use crate::limits::LogLimit;
 use crate::metrics;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
-use crate::state::watch::{self, Body, NO_WATCHER, Responses, StreamHandle};
+use crate::state::watch::{self, Body, FLOOD_PAUSE, NO_WATCHER, Responses, StreamHandle};
 use eager_progress::{EagerProgress, EagerStreams};
 use fragments::cut;
 pub(crate) use stored_events::EventBudgets;
@@ -36,9 +36,6 @@ const PATH: &str = "/etcdserverpb.Watch/Watch";
 /// More frequent progress notifications would not be worth their cost.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
-
-/// In a burst, etcd retries its blocked watchers after the same time.
-const BURST_PAUSE: Duration = Duration::from_millis(10);
 
 /// One in this many responses of each kind is timed. Reading the clock for every response would add
 /// noticeably to the cost of an event.
@@ -229,7 +226,7 @@ impl WatchService {
 
             if responses.wants_pause() {
                 // Boxed, to keep idle streams small.
-                let _ = Box::pin(tokio::time::timeout(BURST_PAUSE, responses.end_of_pause())).await;
+                let _ = Box::pin(tokio::time::timeout(FLOOD_PAUSE, responses.end_of_pause())).await;
             }
         }
         Ok(())

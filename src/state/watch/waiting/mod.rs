@@ -1,18 +1,16 @@
-//! The responses that wait in one stream's queue, and how the events of a burst share them.
+//! The responses that wait in one stream's queue, and how events join them.
 //!
-//! etcd's watchers get a burst in few responses, and clients depend on that: the crate h2 closes a
-//! connection that has some thousand small frames unread. Two rules give the same result here:
-//!
-//! - **Once many responses wait, a watcher's events join its last waiting response**, until as many have
-//!   been sent without a join.
-//! - **After a round of many small responses, the sender pauses.** A *round* ends when the queue is empty.
-//!   Without the pause, a fast sender would leave nothing to join.
+//! In a [flood], a watcher's events join its last waiting response. A *round* lasts from
+//! the first response in an empty queue until the queue is empty again.
 //!
 //! Joined events pass only other watchers' events. They never pass progress, a cancellation or any
 //! other kind of response. A joined response has the header of its last part.
 
+mod flood;
+
 use std::collections::VecDeque;
 use std::mem;
+use std::time::Instant;
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
@@ -20,9 +18,8 @@ use rustc_hash::FxHashMap;
 use super::batch::{MAX_SHARED_BYTES, MAX_SHARED_REVISIONS};
 use super::messages::{Body, Response};
 use super::unread::EventGaps;
-
-/// With this many responses waiting, etcd's watchers fall behind and get their events together.
-pub(super) const BURST_RESPONSES: usize = 128;
+use flood::Flood;
+pub(crate) use flood::{FLOOD_PAUSE, FLOOD_RESPONSES};
 
 pub(super) struct QueuedResponse {
     pub(super) response: Response,
@@ -40,19 +37,19 @@ pub(super) struct WaitingResponses {
     control: usize,
     /// The total size of the other responses.
     bytes: usize,
-    burst_responses: usize,
-    /// During a burst: the response that each watcher's next events may join, by watch id.
-    burst: Option<FxHashMap<i64, OpenResponse>>,
-    /// The responses that have been sent since the burst's beginning or its last join.
-    sent_since_join: usize,
+    flood: Flood,
     round: Round,
 }
 
 /// What was added since the queue was last empty.
 #[derive(Default)]
 struct Round {
-    /// The responses with events, including joined ones.
-    responses: usize,
+    /// The responses with events that were queued.
+    queued: usize,
+    /// The responses whose events have joined one of those.
+    joined: usize,
+    /// In a flood: the response that each watcher's next events may join, by watch id.
+    open: FxHashMap<i64, OpenResponse>,
     event_bytes: usize,
     has_other_response: bool,
 }
@@ -64,15 +61,13 @@ struct OpenResponse {
 }
 
 impl WaitingResponses {
-    pub(super) fn new(burst_responses: usize) -> WaitingResponses {
+    pub(super) fn new(flood_responses: u32) -> WaitingResponses {
         WaitingResponses {
             responses: VecDeque::new(),
             first_number: 0,
             control: 0,
             bytes: 0,
-            burst_responses,
-            burst: None,
-            sent_since_join: 0,
+            flood: Flood::new(flood_responses, Instant::now()),
             round: Round::default(),
         }
     }
@@ -104,19 +99,34 @@ impl WaitingResponses {
         self.bytes
     }
 
-    pub(super) fn push(&mut self, queued: QueuedResponse) {
+    pub(super) fn push(&mut self, mut queued: QueuedResponse) {
+        // Time passes only between rounds. So the responses for a slow client add up to a flood,
+        // and no flood ends while a response is open.
+        if self.responses.is_empty() {
+            self.flood.advance_to(Instant::now());
+        }
+
         let events = queued.response.events();
         if events.is_empty() {
             self.round.has_other_response = true;
+            self.round.open.clear();
         } else {
-            self.round.responses += 1;
+            self.flood.count_response();
             self.round.event_bytes += total_bytes(events);
+            if self.join(&mut queued) {
+                self.round.joined += 1;
+                return;
+            }
+            self.round.queued += 1;
+            self.open(&queued);
         }
 
-        if self.burst.is_none() && self.responses.len() >= self.burst_responses {
-            self.begin_burst();
+        if queued.response.is_control() {
+            self.control += 1;
+        } else {
+            self.bytes += queued.response.queued_bytes();
         }
-        self.add(queued);
+        self.responses.push_back(queued);
     }
 
     pub(super) fn pop(&mut self) -> Option<QueuedResponse> {
@@ -128,7 +138,6 @@ impl WaitingResponses {
             self.bytes -= queued.response.queued_bytes();
         }
 
-        self.sent_since_join += 1;
         if self.responses.is_empty() {
             queued.precedes_pause = self.end_round();
         }
@@ -137,65 +146,32 @@ impl WaitingResponses {
 
     /// Returns whether the sender should pause. With more bytes, a pause would limit the stream's rate.
     fn end_round(&mut self) -> bool {
-        if self.sent_since_join >= self.burst_responses {
-            self.burst = None;
-        }
-
         let round = mem::take(&mut self.round);
-        round.responses > self.burst_responses && round.event_bytes <= MAX_SHARED_BYTES
+        self.flood.pauses_after(round.queued, round.joined) && round.event_bytes <= MAX_SHARED_BYTES
     }
 
-    /// The responses that already wait are part of the burst, so they are joined too.
-    fn begin_burst(&mut self) {
-        let earlier = mem::take(&mut self.responses);
-        self.control = 0;
-        self.bytes = 0;
-        self.sent_since_join = 0;
-        self.burst = Some(FxHashMap::default());
-        for queued in earlier {
-            self.add(queued);
+    /// In a flood, lets its watcher's next events join `next`, which is about to be queued.
+    fn open(&mut self, next: &QueuedResponse) {
+        let watch_id = next.response.watch_id;
+        if next.gaps.is_some() {
+            self.round.open.remove(&watch_id);
+        } else if self.flood.is_on() {
+            let open = OpenResponse {
+                number: self.first_number + self.responses.len() as u64,
+                event_bytes: total_bytes(next.response.events()),
+            };
+            self.round.open.insert(watch_id, open);
         }
-    }
-
-    fn add(&mut self, mut queued: QueuedResponse) {
-        if self.join(&mut queued) {
-            return;
-        }
-
-        let response = &queued.response;
-        if let Some(burst) = &mut self.burst {
-            if response.events().is_empty() {
-                burst.clear();
-            } else if queued.gaps.is_some() {
-                burst.remove(&response.watch_id);
-            } else {
-                let open = OpenResponse {
-                    number: self.first_number + self.responses.len() as u64,
-                    event_bytes: total_bytes(response.events()),
-                };
-                burst.insert(response.watch_id, open);
-            }
-        }
-
-        if response.is_control() {
-            self.control += 1;
-        } else {
-            self.bytes += response.queued_bytes();
-        }
-        self.responses.push_back(queued);
     }
 
     /// Moves the events of `later` into their watcher's open response, if there is one with room.
     /// Events that must still be read join none, because their size is unknown.
     fn join(&mut self, later: &mut QueuedResponse) -> bool {
-        let Some(burst) = &mut self.burst else {
-            return false;
-        };
         let (Body::Events { events: more, .. }, None) = (&mut later.response.body, &later.gaps)
         else {
             return false;
         };
-        let Some(open) = burst.get_mut(&later.response.watch_id) else {
+        let Some(open) = self.round.open.get_mut(&later.response.watch_id) else {
             return false;
         };
         let Some(position) = open.number.checked_sub(self.first_number) else {
@@ -212,7 +188,6 @@ impl WaitingResponses {
             return false;
         }
 
-        self.sent_since_join = 0;
         open.event_bytes = joined_bytes;
         self.bytes += Response::queued_bytes_of(more);
         events.append(more);
