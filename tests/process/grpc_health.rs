@@ -47,7 +47,7 @@ async fn next(statuses: &mut Statuses) -> Result<ServingStatus> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_member_with_the_option_reports_that_it_is_cut_off() {
+async fn watch_reports_a_cut_and_check_does_so_only_with_the_option() {
     let prepare = |number: usize, server: &mut Server| {
         if let Some(http2_server) = HTTP2_SERVERS.get(number) {
             let arguments = &mut server.settings_mut().arguments;
@@ -57,7 +57,7 @@ async fn only_a_member_with_the_option_reports_that_it_is_cut_off() {
     let settings = Settings::new(Program::Stele).behind_proxy();
     let cluster = Cluster::start_with(&[Program::Stele; 3], settings, prepare).await;
     let mut watches = Vec::new();
-    for server in &cluster.servers[..2] {
+    for server in &cluster.servers {
         let mut statuses = watch(server, "").await;
         while next(&mut statuses).await.unwrap() != Serving {}
         watches.push(statuses);
@@ -66,8 +66,10 @@ async fn only_a_member_with_the_option_reports_that_it_is_cut_off() {
     for number in cluster.voters() {
         cluster.set_links(number, Mode::Cut, Mode::Cut);
     }
-    for (server, statuses) in cluster.servers.iter().zip(&mut watches) {
+    for statuses in &mut watches {
         assert_eq!(next(statuses).await.unwrap(), NotServing);
+    }
+    for server in &cluster.servers[..2] {
         assert_eq!(check(server).await.unwrap(), NotServing);
     }
     let silent = &cluster.servers[2];
@@ -87,6 +89,20 @@ async fn only_a_member_with_the_option_reports_that_it_is_cut_off() {
     for statuses in &mut watches {
         assert_eq!(next(statuses).await.unwrap(), Serving);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_fault_no_leader_has_the_health_of_a_member_without_a_leader() {
+    let server = Server::start(Settings::new(Program::Stele).argument("--stele-faults")).await;
+    let mut statuses = watch(&server, "").await;
+    while next(&mut statuses).await.unwrap() != Serving {}
+
+    stele(&server.url(), "fault add no-leader --duration 60s").unwrap();
+    assert_eq!(next(&mut statuses).await.unwrap(), NotServing);
+    assert_eq!(check(&server).await.unwrap(), Serving);
+
+    stele(&server.url(), "fault clear").unwrap();
+    assert_eq!(next(&mut statuses).await.unwrap(), Serving);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -122,6 +138,10 @@ async fn a_learner_serves_from_its_promotion_on() {
     assert_eq!(
         refusal.message(),
         "etcdserver: rpc not supported for learner"
+    );
+    assert_eq!(
+        next(&mut watch(server, "").await).await.unwrap(),
+        NotServing
     );
 
     server.stop().await;

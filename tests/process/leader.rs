@@ -1,22 +1,36 @@
-//! Tests streams that require a leader, on a member that loses its leader and regains it (GEN-19).
+//! Tests streams and waiting calls that require a leader, on a member that loses its leader and regains it (GEN-19).
+
+use std::time::Duration;
 
 use stele::proto::client::etcdserverpb::watch_request::RequestUnion::CreateRequest;
+use stele::proto::client::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest};
 use stele::proto::client::etcdserverpb::{StatusRequest, WatchCreateRequest, WatchRequest};
+use stele::proto::client::v3electionpb::CampaignRequest;
+use stele::proto::client::v3electionpb::election_client::ElectionClient;
+use stele::proto::client::v3lockpb::LockRequest;
+use stele::proto::client::v3lockpb::lock_client::LockClient;
 use tokio_stream::StreamExt as _;
-use tonic::{Request, Status};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
 
+use crate::calls::stele;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
+use crate::support::proxy::Mode;
 use crate::support::wait::Wait;
 use crate::support::web::fetch;
+
+fn requiring_leader<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    let metadata = request.metadata_mut();
+    metadata.insert("hasleader", "true".parse().unwrap());
+    request
+}
 
 /// Opens a watch stream that requires a leader, and waits for its first response or its error.
 async fn watch_with_leader(member: &Server, request: Option<WatchRequest>) -> Result<(), Status> {
     let requests = tokio_stream::iter(request).chain(tokio_stream::pending());
-    let mut request = Request::new(requests);
-    request
-        .metadata_mut()
-        .insert("hasleader", "true".parse().unwrap());
+    let request = requiring_leader(requests);
     let mut responses = member.client().watch().watch(request).await?.into_inner();
     responses
         .message()
@@ -64,4 +78,101 @@ async fn a_stream_is_accepted_as_soon_as_the_leader_is_back() {
     watch_with_leader(&members[0], Some(WatchRequest { request_union }))
         .await
         .unwrap();
+}
+
+/// Waits in the queue `q`. An even lease calls Lock, and an odd one Campaign.
+async fn contend(channel: Channel, lease: i64) -> Result<(), Status> {
+    let name = "q".into();
+    if lease % 2 == 0 {
+        let request = requiring_leader(LockRequest { name, lease });
+        return LockClient::new(channel).lock(request).await.map(drop);
+    }
+    let value = "candidate".into();
+    let request = requiring_leader(CampaignRequest { name, lease, value });
+    ElectionClient::new(channel)
+        .campaign(request)
+        .await
+        .map(drop)
+}
+
+/// The create revisions of the keys in the queue `q`, in the order of their leases.
+async fn places(member: &Server) -> Vec<i64> {
+    let request = RangeRequest {
+        key: "q/".into(),
+        range_end: "q0".into(),
+        ..RangeRequest::default()
+    };
+    let response = member.client().must(request).await;
+    response.kvs.iter().map(|kv| kv.create_revision).collect()
+}
+
+/// Lease 1 wins, and 2 and 3 wait on `member`. After `lose_leader`, both calls must end. After
+/// `recover`, they are repeated on `other`, and must win from their places.
+async fn waiting_calls_end_and_keep_their_places(
+    (member, other): (&Server, &Server),
+    lose_leader: impl FnOnce(),
+    recover: impl FnOnce(),
+) {
+    let mut calls = Vec::new();
+    for id in 1..=3 {
+        other
+            .client()
+            .must(LeaseGrantRequest { id, ttl: 3600 })
+            .await;
+        calls.push(tokio::spawn(contend(member.channel(), id)));
+        let wait = Wait::until("the key is in the queue");
+        while places(member).await.len() < id as usize {
+            wait.again(id).await;
+        }
+    }
+    calls.remove(0).await.unwrap().unwrap();
+    let before = places(other).await;
+
+    lose_leader();
+    for call in calls {
+        let ended = tokio::time::timeout(Duration::from_secs(60), call).await;
+        let status = ended.expect("the call still waits").unwrap().unwrap_err();
+        assert_eq!(status.code(), Code::Unavailable);
+        assert_eq!(status.message(), "etcdserver: no leader");
+    }
+
+    recover();
+    // A removal that the member had proposed would come before this write.
+    let wait = Wait::until("the member writes again");
+    while let Err(error) = stele(&member.url(), "put probe value") {
+        wait.again(error).await;
+    }
+    for id in 2..=3 {
+        assert_eq!(places(other).await.last(), before.last());
+        let call = tokio::spawn(contend(other.channel(), id));
+        other.client().must(LeaseRevokeRequest { id: id - 1 }).await;
+        call.await.unwrap().unwrap();
+        assert_eq!(places(other).await, before[id as usize - 1..]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cut_ends_a_waiting_lock_or_campaign_and_leaves_its_key() {
+    let settings = Settings::new(Program::Stele).behind_proxy();
+    let cluster = Cluster::start(&[Program::Stele; 3], settings).await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    waiting_calls_end_and_keep_their_places(
+        (&cluster.servers[follower], &cluster.servers[leader]),
+        || cluster.set_links(follower, Mode::Cut, Mode::Cut),
+        || cluster.set_links(follower, Mode::Pass, Mode::Pass),
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_fault_no_leader_ends_a_waiting_lock_or_campaign_and_leaves_its_key() {
+    let server = Server::start(Settings::new(Program::Stele).argument("--stele-faults")).await;
+    let fault = |words| drop(stele(&server.url(), words).unwrap());
+    waiting_calls_end_and_keep_their_places(
+        (&server, &server),
+        || fault("fault add no-leader --duration 1h"),
+        || fault("fault clear"),
+    )
+    .await;
 }

@@ -11,6 +11,7 @@
 //! validate     rules for requests that need no state
 //! responses/   chooses the thread for a read, and sends long responses within a memory budget
 //! faults/      injects faults for tests of clients, if the options ask for it
+//! leader_loss  ends lasting calls that require a leader
 //! status       the table from errors to gRPC statuses
 //! ```
 
@@ -20,6 +21,7 @@ mod byte_budget;
 pub(crate) mod faults;
 mod grpc;
 mod header;
+mod leader_loss;
 mod quota;
 #[path = "../../released/rpc.rs"]
 mod released;
@@ -200,14 +202,21 @@ impl Handles {
             settings.request_timeout(),
         );
         let memory = Arc::new(memory);
+        let kv = Arc::new(self.kv(memory.clone()));
+        let lease = Arc::new(self.lease(memory, max_tasks));
+        let has_faults = faults.is_some();
+        let faults = faults.map_or_else(Faults::default, |faults| {
+            Faults::start(faults, kv.clone(), lease.clone(), self.shutdown.clone())
+        });
         let contenders = Arc::new(Contenders {
-            kv: Arc::new(self.kv(memory.clone())),
-            lease: Arc::new(self.lease(memory, max_tasks)),
+            kv,
+            lease,
             watches: Watches {
                 hub: self.hub.clone(),
                 authorizer: self.authorizer(),
             },
             consensus: self.consensus.clone(),
+            faults: faults.clone(),
             shutdown: self.shutdown.clone(),
         });
         let cluster = Arc::new(ClusterService {
@@ -217,11 +226,6 @@ impl Handles {
             header: self.header(),
             authorizer: self.authorizer(),
             settings: settings.clone(),
-        });
-        let has_faults = faults.is_some();
-        let faults = faults.map_or_else(Faults::default, |faults| {
-            let (kv, lease) = (contenders.kv.clone(), contenders.lease.clone());
-            Faults::start(faults, kv, lease, self.shutdown.clone())
         });
         Api {
             kv: contenders.kv.clone(),
@@ -281,6 +285,7 @@ impl Handles {
             health: HealthService {
                 reports_health,
                 consensus: self.consensus.clone(),
+                faults: faults.clone(),
                 stopping,
                 shutdown: self.shutdown.clone(),
             },

@@ -405,11 +405,11 @@ flags! {
         /// Comma-separated prefixes of keys on which clients take turns: a compare-and-swap waits
         /// while another client has been losing that key for longer. Set it on every member.
         STELE_TAKE_TURNS: Vec<String> = flag("stele-take-turns", "");
-        /// Report NOT_SERVING in gRPC's health service while this member cannot serve, so that
-        /// generated clients use the others. No liveness probe may then use that service.
+        /// Report NOT_SERVING in gRPC's Health/Check while this member cannot serve, as
+        /// Health/Watch always does. No liveness probe may then use that call.
         STELE_REPORT_HEALTH: bool = flag("stele-report-health", "false");
         /// Send clients away also while this member is only behind the others. A client that knows
-        /// no other member can lose calls by it. Generated clients also need --stele-report-health.
+        /// no other member can lose calls by it.
         STELE_REDIRECT_WHEN_BEHIND: bool = flag("stele-redirect-when-behind", "false");
         /// The HTTP/2 server of the client and metrics ports: own, or tonic for tonic's stack
         /// (hyper and h2), which has fewer limits on clients.

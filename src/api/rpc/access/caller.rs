@@ -22,6 +22,8 @@ pub struct Caller {
     pub(in crate::api::rpc) connection: Option<Arc<ClientInfo>>,
     /// True if a proxy forwarded the request. The certificate then identifies only the proxy.
     pub(in crate::api::rpc) is_proxied: bool,
+    /// The metadata `hasleader`.
+    pub(in crate::api::rpc) requires_leader: bool,
 }
 
 impl Caller {

@@ -4,7 +4,6 @@ use std::any::Any;
 
 use bytes::Bytes;
 
-use crate::api::rpc::services::contender_range;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use crate::state::auth::Access;
@@ -59,6 +58,12 @@ fn visit_txn(txn: &pb::TxnRequest, visit: &mut dyn FnMut(Access, &Bytes, &Bytes)
 }
 
 /// The keys of a lock or an election begin with `name/`.
+/// The range of all keys under a lock's or an election's name. `0` is the character after `/`.
+pub(crate) fn contender_range(name: &Bytes) -> (Bytes, Bytes) {
+    let with = |last| Bytes::from([&name[..], &[last]].concat());
+    (with(b'/'), with(b'0'))
+}
+
 fn visit_contenders(access: Access, name: &Bytes, visit: &mut dyn FnMut(Access, &Bytes, &Bytes)) {
     let (key, range_end) = contender_range(name);
     visit(access, &key, &range_end);

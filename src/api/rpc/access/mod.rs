@@ -18,4 +18,4 @@ pub use caller::{Call, Caller};
 pub use guarded_read::{ReadRefusal, ReadRequest, guarded_read};
 pub use guarded_watch::end_denied;
 pub(super) use guarded_watch::{Watches, cancel_suspended, end_status, reason};
-pub(super) use keys::{match_type, visit_keys};
+pub(super) use keys::{contender_range, match_type, visit_keys};

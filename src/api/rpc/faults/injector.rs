@@ -22,7 +22,6 @@ use super::rule::FaultAction;
 use super::rules::{Fault, FaultRules, Opportunity};
 use super::trace;
 use crate::api::rpc::access::Caller;
-use crate::api::rpc::grpc::BoxFuture;
 use crate::api::rpc::responses::run_blocking;
 use crate::api::rpc::services::{KvService, LeaseService};
 use crate::api::rpc::status::{self, log_storage_error};
@@ -273,14 +272,12 @@ impl Injector {
         }
     }
 
-    pub(super) fn next_outage(&self) -> BoxFuture<()> {
+    pub(super) async fn outage_begun(&self) {
         let mut changes = self.outage_end.subscribe();
-        Box::pin(async move {
-            if changes.wait_for(is_future).await.is_err() {
-                // The server is stopping, which ends the streams.
-                std::future::pending::<()>().await;
-            }
-        })
+        changes
+            .wait_for(is_future)
+            .await
+            .expect("the injector has the sender");
     }
 }
 

@@ -35,15 +35,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::select;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 use tonic::{Result, Status};
 
 use super::access::{Call, Caller, Right};
-use super::grpc::BoxFuture;
 use super::services::{KvService, LeaseService};
-use super::status::{self, Refusal};
+use super::status;
 use crate::limits::tasks;
 use crate::proto::faults as proto;
 pub(super) use calls::InterceptedCall;
@@ -141,15 +139,13 @@ impl Faults {
         self.injector().is_some_and(Injector::has_outage)
     }
 
-    /// Resolves with `leader_lost`, or when this member begins to pretend that it has no leader.
-    pub(super) fn or_outage(&self, leader_lost: BoxFuture<Refusal>) -> BoxFuture<Refusal> {
-        let Some(injector) = self.injector() else {
-            return leader_lost;
-        };
-        let outage = injector.next_outage().map(|()| status::NO_LEADER);
-        select(leader_lost, outage)
-            .map(|first| first.factor_first().0)
-            .boxed()
+    /// Resolves when [`Faults::has_outage`] differs from `had_outage`.
+    pub(super) async fn outage_changed(&self, had_outage: bool) {
+        match self.injector() {
+            Some(injector) if had_outage => injector.outage_ended().await,
+            Some(injector) => injector.outage_begun().await,
+            None => std::future::pending().await,
+        }
     }
 
     pub(crate) async fn add_rule(&self, call: Call<proto::Rule>) -> Result<proto::RuleStatus> {

@@ -22,8 +22,8 @@ use super::streaming::ResponseHead;
 use super::{BoxFuture, CallReply, Cardinality, RawMessage, Streaming, trailers};
 use crate::api::rpc::access::Caller;
 use crate::api::rpc::api::{Api, RunMethod};
+use crate::api::rpc::leader_loss::leader_lost;
 use crate::api::rpc::status::{self, Refusal};
-use crate::cluster::consensus::Consensus;
 use crate::net::ClientInfo;
 
 /// A call that was admitted. Dropping it cancels its method.
@@ -71,6 +71,7 @@ impl ActiveCall {
             token: metadata.token.map(Box::from),
             connection,
             is_proxied: metadata.is_proxied,
+            requires_leader: metadata.requires_leader,
         };
         let mut record = CallRecord::start(method, now.into_std(), caller.remote(), tally);
         if let Err(refusal) = admit(api, metadata, &record, tally) {
@@ -289,9 +290,9 @@ fn interrupted(
     metadata: &CallMetadata<'_>,
     method: &Method,
 ) -> Option<BoxFuture<Refusal>> {
+    // Lock and Campaign follow the leader themselves, because they must then keep their key.
     let follows_leader = metadata.requires_leader && !method.is_unary();
-    let leader_lost =
-        follows_leader.then(|| api.faults.or_outage(leader_lost(api.consensus.clone())));
+    let leader_lost = follows_leader.then(|| leader_lost(&api.consensus, &api.faults));
     let can_last = !method.is_unary() || method.waits_for_other_calls;
     if !can_last || method.is_served_in_quarantine {
         return leader_lost;
@@ -306,15 +307,4 @@ fn interrupted(
             Some(refusal) = leader_lost => refusal,
         }
     }))
-}
-
-/// Resolves when a stream that requires a leader must end (GEN-19). etcd's Go client takes that
-/// error as final, so it comes only after an outage that can also end the stream on etcd.
-fn leader_lost(consensus: Consensus) -> BoxFuture<Refusal> {
-    Box::pin(async move {
-        consensus
-            .wait_for_serving_state(|state| state.ends_streams)
-            .await;
-        status::NO_LEADER
-    })
 }

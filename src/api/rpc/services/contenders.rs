@@ -15,6 +15,9 @@
 //! use again. **The removal is therefore tried only once**, as in etcd. A repetition would be unsafe
 //! even while an older key exists: Go's `Election.Campaign` wins without checking its own key.
 //!
+//! **A call that ends because of `hasleader` leaves its key**, so that the caller keeps its place when
+//! it calls again on another member.
+//!
 //! If a waiting caller's key is deleted or its lease expires, that caller never wins.
 
 use std::sync::Arc;
@@ -29,7 +32,9 @@ use tonic::{Code, Result, Status};
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::withdrawal::withdraw_after;
-use crate::api::rpc::access::{Call, Caller, Watches};
+use crate::api::rpc::access::{Call, Caller, Watches, contender_range};
+use crate::api::rpc::faults::Faults;
+use crate::api::rpc::leader_loss::leader_lost;
 use crate::api::rpc::services::WriteSource;
 use crate::api::rpc::status::{self, Refusal};
 use crate::cluster::consensus::Consensus;
@@ -57,6 +62,7 @@ pub(crate) struct Contenders {
     pub(crate) lease: Arc<LeaseService>,
     pub(crate) watches: Watches,
     pub(crate) consensus: Consensus,
+    pub(crate) faults: Faults,
     /// Cancelled at shutdown, so that waiting callers retry on another member.
     pub(crate) shutdown: CancellationToken,
 }
@@ -219,6 +225,10 @@ impl Contenders {
         let waited = tokio::select! {
             waited = self.wait(caller, name, contender) => waited,
             () = self.shutdown.cancelled() => Err(status::STOPPED.into()),
+            refusal = leader_lost(&self.consensus, &self.faults), if caller.requires_leader => {
+                contender.removal = None;
+                Err(refusal.into())
+            }
         };
         let removal = contender.removal.take();
         if let (Err(_), Some(removal)) = (&waited, removal) {
@@ -308,19 +318,15 @@ impl Contenders {
 }
 
 /// Converts the error of a KV, lease or watch call that was made for a lock or an election. As in
-/// etcd, the text is kept and the code becomes `Unknown` (LCK-5). A shutdown and a withdrawn write
-/// keep their codes, so that clients retry on another member.
+/// etcd, the text is kept and the code becomes `Unknown` (LCK-5). A shutdown, a lost leader and a
+/// withdrawn write keep their codes, so that clients retry on another member.
 pub(crate) fn outer(error: Status) -> Status {
-    if let Some(status::STOPPED | status::DEADLINE_EXCEEDED) = Refusal::behind(&error) {
+    if let Some(status::STOPPED | status::NO_LEADER | status::DEADLINE_EXCEEDED) =
+        Refusal::behind(&error)
+    {
         return error;
     }
     Status::unknown(error.message())
-}
-
-/// The range of all keys under a name. `0` is the character after `/`.
-pub(crate) fn range(name: &Bytes) -> (Bytes, Bytes) {
-    let with = |last| Bytes::from([&name[..], &[last]].concat());
-    (with(b'/'), with(b'0'))
 }
 
 /// Formats like Go's `%x`: a negative id gets a minus sign.
@@ -362,7 +368,7 @@ fn one(key: &Bytes) -> RangeRequest {
 }
 
 fn first(name: &Bytes) -> RangeRequest {
-    let (key, range_end) = range(name);
+    let (key, range_end) = contender_range(name);
     RangeRequest {
         key,
         range_end,
@@ -448,7 +454,7 @@ mod tests {
 
     /// Covers LCK-5.
     #[test]
-    fn only_the_shutdown_error_keeps_its_code() {
+    fn a_shutdown_keeps_its_code_and_a_timeout_does_not() {
         let outer_of = |error: ProposeError| {
             let status = outer(error.into());
             (status.code(), status.message().to_owned())

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tonic::{Code, Result};
 
-use super::contenders::{Contenders, RETRY, delete, if_created_at, outer, put, range};
-use crate::api::rpc::access::{Call, Caller};
+use super::contenders::{Contenders, RETRY, delete, if_created_at, outer, put};
+use crate::api::rpc::access::{Call, Caller, contender_range};
 use crate::api::rpc::grpc::{Pipe, Streaming};
 use crate::api::rpc::status::{self, refuse_if};
 use crate::proto::etcdserverpb::ResponseHeader;
@@ -104,7 +104,10 @@ impl Contenders {
         let after = |header: Option<ResponseHeader>| header.unwrap_or_default().revision + 1;
         let headers = &self.kv.reader.header;
         if kv.is_none() {
-            let watch = self.watches.range(caller, range(name), after(header)).await;
+            let watch = self
+                .watches
+                .range(caller, contender_range(name), after(header))
+                .await;
             kv = watch.find(EventType::Put).await?;
             header = kv.as_ref().and_then(|kv| headers.at(kv.mod_revision));
         }

@@ -1,9 +1,10 @@
-//! gRPC's health service. As in etcd, a reachable server reports `SERVING`, and individual services
-//! have no status. *With `--stele-report-health`, a member is `NOT_SERVING` while it redirects
-//! clients, is a learner, or is stopping.*
+//! gRPC's health service. *`Watch`, which clients follow, reports `NOT_SERVING` while the member
+//! redirects clients, is a learner, or is stopping.* Individual services have no status.
 //!
-//! `Check` and `List` also report a member that is only behind. `Watch` does not, because a gRPC client
-//! follows it even if it knows no other member, and would then lose calls that this member answers.
+//! Probes use `Check`, and would restart a member that is only cut off. So `Check` and `List` report
+//! `SERVING`, as in etcd, unless the member runs with `--stele-report-health`. They then also report a
+//! member that is only behind. `Watch` does not, because a gRPC client follows it even if it knows no
+//! other member, and would then lose calls that this member answers.
 //!
 //! The table in `src/proto/methods.rs` names each method's function, and `src/api/rpc/api.rs`
 //! dispatches the calls.
@@ -12,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Result, Status};
 
 use crate::api::rpc::access::Call;
+use crate::api::rpc::faults::Faults;
 use crate::api::rpc::grpc::{Pipe, Streaming};
 use crate::api::rpc::status;
 use crate::cluster::consensus::Consensus;
@@ -28,6 +30,7 @@ pub(crate) struct HealthService {
     /// `--stele-report-health`.
     pub(crate) reports_health: bool,
     pub(crate) consensus: Consensus,
+    pub(crate) faults: Faults,
     /// Cancelled before `shutdown`, or with it.
     pub(crate) stopping: CancellationToken,
     pub(crate) shutdown: CancellationToken,
@@ -39,6 +42,8 @@ struct Obstacles {
     redirects_clients: bool,
     /// A damaged member redirects clients too, but only while another voter is sound.
     prefers_others: bool,
+    /// The fault `no-leader`.
+    has_outage: bool,
     is_learner: bool,
     is_stopping: bool,
 }
@@ -63,7 +68,7 @@ impl HealthService {
         let health = self.clone();
         let service = call.message.service;
         Ok(Streaming::new(|pipe| async move {
-            if health.reports_health && service == SERVER {
+            if service == SERVER {
                 health.send_changes(&pipe).await?;
             } else {
                 pipe.send(&health.health_of(&service)).await?;
@@ -73,10 +78,11 @@ impl HealthService {
         }))
     }
 
-    /// Whether a learner answers the method with this path. Without the option it refuses health
-    /// checks, as in etcd.
+    /// Whether a learner answers the method with this path. It refuses a method that would report
+    /// `SERVING`, as in etcd.
     pub(crate) fn answers_on_learner(&self, path: &str) -> bool {
-        self.reports_health && path.starts_with("/grpc.health.v1.Health/")
+        let method = path.strip_prefix("/grpc.health.v1.Health/");
+        method.is_some_and(|method| method == "Watch" || self.reports_health)
     }
 
     /// Sends the status, and then each change, until the member is stopping.
@@ -104,6 +110,7 @@ impl HealthService {
         tokio::select! {
             () = redirection_changed => {}
             () = self.consensus.preference_changed(from.prefers_others) => {}
+            () = self.faults.outage_changed(from.has_outage) => {}
             () = self.consensus.learner_changed(from.is_learner) => {}
             () = self.stopping.cancelled() => {}
         }
@@ -123,6 +130,7 @@ impl HealthService {
         Obstacles {
             redirects_clients: self.consensus.serving_state().redirects_clients,
             prefers_others: self.consensus.prefers_others(),
+            has_outage: self.faults.has_outage(),
             is_learner: self.consensus.status().is_learner,
             is_stopping: self.stopping.is_cancelled(),
         }
@@ -131,7 +139,8 @@ impl HealthService {
 
 impl Obstacles {
     fn status(self) -> ServingStatus {
-        if self.redirects_clients || self.prefers_others || self.is_learner || self.is_stopping {
+        let sends_clients_away = self.redirects_clients || self.prefers_others || self.has_outage;
+        if sends_clients_away || self.is_learner || self.is_stopping {
             ServingStatus::NotServing
         } else {
             ServingStatus::Serving

@@ -28,7 +28,7 @@ mod withdrawal;
 pub(super) use auth::AuthService;
 pub(super) use cluster::ClusterService;
 pub(super) use console::ConsoleService;
-pub(super) use contenders::{Contenders, outer as contender_error, range as contender_range};
+pub(super) use contenders::{Contenders, outer as contender_error};
 pub(super) use contention::{ContentionRecorder, ContentionService};
 pub(super) use health::HealthService;
 pub(super) use kv::{KvService, WriteSource};

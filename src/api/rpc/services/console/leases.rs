@@ -11,7 +11,7 @@ use futures_util::future::try_join_all;
 use tonic::Result;
 
 use super::{ConsoleService, PAGE_BYTES, PAGE_ITEMS};
-use crate::api::rpc::access::{Call, Principal, Right};
+use crate::api::rpc::access::{Call, Principal, Right, contender_range};
 use crate::api::rpc::responses::{run_with_permit, stop_if};
 use crate::api::rpc::services::contenders;
 use crate::api::rpc::status::log_storage_error;
@@ -108,7 +108,7 @@ fn find_locks(engine: &Engine, principal: &Principal) -> Result<LocksResponse> {
         searched += 1;
         if let Some([name @ .., b'/']) = key.strip_suffix(contenders::hex(lease).as_bytes()) {
             let name = Bytes::copy_from_slice(name);
-            let (start, end) = contenders::range(&name);
+            let (start, end) = contender_range(&name);
             let access = principal.check(|check| check.keys(Access::Read, &start, &end));
             if access.is_ok() && names.insert(name) {
                 page_bytes += key.len();
