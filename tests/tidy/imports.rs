@@ -342,6 +342,7 @@ const CRATES: &[(&str, &[&str])] = &[
         ],
     ),
     ("axum", &["api/web", "net"]),
+    ("tikv_jemallocator", &["main.rs"]),
     ("hyper", &["net"]),
     ("hyper_util", &["net"]),
     ("rustls", &["net"]),
