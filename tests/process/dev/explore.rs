@@ -54,6 +54,15 @@ fn a_bug_on_a_random_and_hostile_key_is_found_and_its_command_can_be_pasted() {
 }
 
 #[test]
+fn a_late_lost_reply_is_tried_before_most_other_faults() {
+    let script = r#"for key in a b c; do "$STELE" get /$key || true; done
+        for number in 1 2 3; do "$STELE" put /job/$number done || test $number != 3 || exit 7; done"#;
+    let report = explore(&Sandbox::new(), "--runs 5", script);
+    let faults = &report["failures"][0]["faults"];
+    assert_eq!(faults, "lose-reply:Put:/job/3:1", "{report:#}");
+}
+
+#[test]
 fn a_pair_is_found_and_each_run_begins_with_the_loaded_keys() {
     let sandbox = Sandbox::new();
     fs::write(sandbox.path("keys"), "/fixture: 1").unwrap();

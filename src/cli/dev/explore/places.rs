@@ -19,7 +19,8 @@ pub(super) struct Places<'a> {
 
 impl Places<'_> {
     /// One fault of each [kind](kind_of) comes first, then a second of each, and so on. Within such a
-    /// round, the actions take turns.
+    /// round, the actions take turns. But every second fault is a lost reply, as long as there is one,
+    /// because those find the most bugs.
     pub(super) fn singles(&self, calls: &[RecordedCall]) -> Vec<FaultPlace> {
         let mut read = HashSet::new();
         let mut ranked = Vec::new();
@@ -51,7 +52,19 @@ impl Places<'_> {
             ordered.push((order, place));
         }
         ordered.sort_by_key(|(order, _)| *order);
-        ordered.into_iter().map(|(_, place)| place).collect()
+
+        let (lost_replies, others): (Vec<_>, Vec<_>) = ordered
+            .into_iter()
+            .map(|(_, place)| place)
+            .partition(|place| place.action == FaultAction::LoseReply);
+        let mut others = others.into_iter();
+        let mut singles = Vec::new();
+        for lost_reply in lost_replies {
+            singles.push(lost_reply);
+            singles.extend(others.next());
+        }
+        singles.extend(others);
+        singles
     }
 
     /// The faults for the next calls after the one at `position`.
