@@ -1,7 +1,6 @@
 // Stands in for jemalloc, which would replace the sanitizer's malloc and hide every fault on the heap.
 // It has the functions of jemalloc's own interface that stele calls.
 
-#include <errno.h>
 #include <malloc.h>
 #include <stdlib.h>
 #include <string.h>
@@ -34,21 +33,4 @@ void sdallocx(void *block, size_t size, int flags) {
     (void)size;
     (void)flags;
     free(block);
-}
-
-// Has only the two settings that every start reads, with jemalloc's defaults.
-int mallctl(const char *name, void *old, size_t *old_length, void *new, size_t new_length) {
-    (void)new_length;
-    if (new || *old_length != sizeof(char *)) {
-        return ENOENT;
-    }
-
-    if (strcmp(name, "opt.thp") == 0) {
-        *(const char **)old = "default";
-    } else if (strcmp(name, "opt.metadata_thp") == 0) {
-        *(const char **)old = "disabled";
-    } else {
-        return ENOENT;
-    }
-    return 0;
 }
