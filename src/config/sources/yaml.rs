@@ -5,6 +5,7 @@
 //! a word is converted only when a boolean or a number is asked for, so `stele-console: off` is
 //! text. Tags are ignored.
 
+use std::cell::Cell;
 use std::collections::HashSet;
 use std::fmt;
 
@@ -16,6 +17,9 @@ use crate::config::value::parse_uint;
 
 /// The parser's time grows with the square of the depth.
 const MAX_OPEN_BRACKETS: usize = 5000;
+
+/// Each alias is a copy, and the parser limits only nested aliases. This is room for about a million nodes.
+const MAX_EXPANDED_BYTES: usize = 64 << 20;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum YamlNode {
@@ -56,7 +60,11 @@ impl YamlDocument {
         let text = text.trim_start_matches('\u{feff}');
         check_depth(text)?;
         let documents = serde_norway::Deserializer::from_str(text);
-        let mut roots = documents.map(|document| YamlReader { text }.deserialize(document));
+        let reader = YamlReader {
+            text,
+            expanded_bytes: &Cell::new(0),
+        };
+        let mut roots = documents.map(|document| reader.deserialize(document));
         let root = roots.next().unwrap_or(Ok(YamlNode::Null));
         Ok(YamlDocument {
             root: root.map_err(|error| error.to_string())?,
@@ -170,13 +178,31 @@ impl YamlNode {
 #[derive(Clone, Copy)]
 struct YamlReader<'de> {
     text: &'de str,
+    expanded_bytes: &'de Cell<usize>,
+}
+
+impl YamlReader<'_> {
+    /// Counts the memory of a node or a key that has this text.
+    fn count<E: de::Error>(self, text: &str) -> Result<(), E> {
+        let bytes = self.expanded_bytes.get() + size_of::<YamlNode>() + text.len();
+        self.expanded_bytes.set(bytes);
+        if bytes > MAX_EXPANDED_BYTES {
+            let mebibytes = MAX_EXPANDED_BYTES >> 20;
+            return Err(E::custom(format!(
+                "with its aliases expanded, the file needs more than {mebibytes} MiB"
+            )));
+        }
+        Ok(())
+    }
 }
 
 impl<'de> DeserializeSeed<'de> for YamlReader<'de> {
     type Value = YamlNode;
 
     fn deserialize<D: de::Deserializer<'de>>(self, source: D) -> Result<YamlNode, D::Error> {
-        source.deserialize_any(self)
+        let node = source.deserialize_any(self)?;
+        self.count(node.as_text().unwrap_or_default())?;
+        Ok(node)
     }
 }
 
@@ -263,6 +289,7 @@ impl<'de> de::Visitor<'de> for YamlReader<'de> {
             entries.insert(key, entry);
         };
         while let Some(key) = pairs.next_key::<String>()? {
+            self.count(&key)?;
             let sources = match (key.as_str(), pairs.next_value_seed(self)?) {
                 ("<<", YamlNode::List(sources)) => sources,
                 ("<<", source) => vec![source],

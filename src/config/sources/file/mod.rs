@@ -23,6 +23,12 @@ pub(crate) fn read(
     let document = YamlDocument::parse(&bytes).map_err(error)?;
     let mut found = FileOptions::default();
     found.add_section("", &document.root).map_err(error)?;
+    if !found.unknown_keys.is_empty() {
+        let keys = found.unknown_keys.join(", ");
+        found
+            .warnings
+            .push(format!("unknown or obsolete keys are ignored: {keys}"));
+    }
     if document.has_more {
         let warning = "everything after the first YAML document (---) is ignored";
         found.warnings.push(warning.to_owned());
@@ -40,6 +46,8 @@ pub(crate) fn read(
 struct FileOptions {
     values: HashMap<&'static str, FlagValue>,
     warnings: Vec<String>,
+    /// The ignored keys for which there is no advice, in quotes.
+    unknown_keys: Vec<String>,
 }
 
 impl FileOptions {
@@ -58,8 +66,10 @@ impl FileOptions {
             let flag = in_files().find(|flag| flag.file_key == key);
             let is_section = in_files().any(|flag| flag.file_key.starts_with(&inner));
             if name.contains('/') || (flag.is_none() && !is_section) {
-                let advice = advice(&key);
-                self.warn(&written, &format!("is ignored; {advice}"));
+                match advice(&key) {
+                    Some(advice) => self.warn(&written, &format!("is ignored; {advice}")),
+                    None => self.unknown_keys.push(format!("{written:?}")),
+                }
                 continue;
             }
             // Of several spellings, etcd uses the last in byte order, which prefers lower case.
@@ -160,12 +170,12 @@ fn in_files() -> impl Iterator<Item = &'static Flag> {
     FLAGS.iter().filter(|flag| !flag.file_key.is_empty())
 }
 
-/// What to write instead of an unknown key.
-fn advice(key: &str) -> String {
+/// What to write instead of an unknown key. `None` if it is obsolete, or near no known key.
+fn advice(key: &str) -> Option<String> {
     if let Some(flag) = flags::find(key).filter(|flag| flag.file_key.is_empty()) {
         return match flag.support {
-            Support::Dropped => "it is obsolete in etcd".to_owned(),
-            _ => format!("--{key} cannot be set in a file"),
+            Support::Dropped => None,
+            _ => Some(format!("--{key} cannot be set in a file")),
         };
     }
     // Each option is compared by its key and by its flag's name, because a flag such as
@@ -178,15 +188,21 @@ fn advice(key: &str) -> String {
     });
     // A longer form of the name comes first: ca-file means trusted-ca-file, and not cert-file.
     let (section, name) = key.rsplit_once('/').unwrap_or(("", key));
-    let nearest = spellings.min_by_key(|(spelling, _)| {
-        let is_longer_form = spelling.starts_with(section) && spelling.ends_with(name);
-        (!is_longer_form, strsim::osa_distance(key, spelling))
+    let max_typos = (name.len() / 3).min(3);
+    let near = spellings.filter_map(|(spelling, file_key)| {
+        let before_name = spelling.strip_suffix(name).unwrap_or_default();
+        let is_longer_form = spelling.starts_with(section) && before_name.ends_with(['-', '/']);
+        if !is_longer_form && key.len().abs_diff(spelling.len()) > max_typos {
+            return None;
+        }
+        let typos = strsim::osa_distance(key, spelling);
+        (is_longer_form || typos <= max_typos).then_some(((!is_longer_form, typos), file_key))
     });
-    let (_, nearest) = nearest.expect("there are options");
-    match nearest.rsplit_once('/') {
+    let (_, nearest) = near.min_by_key(|(rank, _)| *rank)?;
+    Some(match nearest.rsplit_once('/') {
         Some((section, name)) => format!("the nearest known key is {name}, below {section}"),
         None => format!("the nearest known key is {nearest}"),
-    }
+    })
 }
 
 #[cfg(test)]

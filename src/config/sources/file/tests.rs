@@ -137,8 +137,11 @@ fn every_unused_key_causes_a_warning() {
             "peer-crl-file: a",
             "--peer-crl-file cannot be set in a file",
         ),
-        ("\"\\e[2J\": a", r#"key "\u{1b}[2J" is ignored"#),
-        ("snapshot: true", "is ignored; it is obsolete in etcd"),
+        ("\"\\e[2J\": a", r#"are ignored: "\u{1b}[2J""#),
+        (
+            "{snapshot: true, proxy-failure-wait: 5000, proxy-read-timeout: 0}",
+            r#"obsolete keys are ignored: "snapshot", "proxy-failure-wait", "proxy-read-timeout""#,
+        ),
         (
             "peer-transport-security: {ca-file: a}",
             "is trusted-ca-file, below peer-transport-security",
@@ -169,6 +172,18 @@ fn the_common_names_of_clients_can_be_restricted() {
     let config = crate::config::tests::config(&format!("--config-file {}", file.path().display()));
     let client_auth = config.tls.unwrap().client_auth.unwrap();
     assert_eq!(client_auth.allowed_common_names, ["d"]);
+}
+
+#[test]
+fn aliases_cannot_exhaust_the_memory() {
+    let list = format!("[{}]", "1,".repeat(10_000));
+    let text = "x".repeat(100_000);
+    let mapping = format!("\n  ? {text}\n  : 1");
+    for anchored in [list, text, mapping] {
+        let content = format!("a: &a {anchored}\nb: [{}]", "*a,".repeat(2000));
+        let error = options(content).unwrap_err();
+        assert!(error.contains("with its aliases expanded"), "{error}");
+    }
 }
 
 #[test]
