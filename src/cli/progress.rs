@@ -5,6 +5,10 @@ use std::time::{Duration, Instant};
 
 const ERASE_LINE: &str = "\x1b[2K";
 
+/// The terminal cuts a long text that is between these. If it wrapped, only its last row would be erased.
+const WRAP_OFF: &str = "\x1b[?7l";
+const WRAP_ON: &str = "\x1b[?7h";
+
 pub(super) struct ProgressBar {
     is_terminal: bool,
     /// The time between two outputs. `None` if there are none.
@@ -54,7 +58,9 @@ impl ProgressBar {
         self.shown_at = Instant::now();
         if self.is_terminal {
             self.is_drawn = true;
-            eprint!("\r{ERASE_LINE}{}", text());
+            // One write, so that no signal leaves the wrapping off.
+            let line = format!("\r{ERASE_LINE}{WRAP_OFF}{}{WRAP_ON}", text());
+            eprint!("{line}");
         } else {
             eprintln!("{}", text());
         }

@@ -255,7 +255,12 @@ async fn calls_find_a_different_key_lease_user_and_role() {
     let (code, text) = check_through_calls(&cluster, "").await;
     assert_eq!(code, 1, "{text}");
     let lease = "lease 000000000000000b";
-    for item in [r"key line\nbreak", lease, "user blue", "role red"] {
+    for item in [
+        r#"key "line\nbreak""#,
+        lease,
+        r#"user "blue""#,
+        r#"role "red""#,
+    ] {
         assert!(text.lines().any(|line| line == item), "{item}: {text}");
     }
     assert!(!text.contains("secret"), "{text}");
@@ -282,7 +287,11 @@ async fn wrong_current_values_are_named_at_any_size() {
     for (code, text) in [by_snapshots, check_through_calls(&cluster, "").await] {
         assert_eq!(code, 1, "{text}");
         let keys = text.lines().filter(|line| line.starts_with("key"));
-        assert_eq!(Vec::from_iter(keys), ["key 10", "key 49"], "{text}");
+        assert_eq!(
+            Vec::from_iter(keys),
+            [r#"key "10""#, r#"key "49""#],
+            "{text}"
+        );
     }
 }
 
@@ -314,7 +323,7 @@ async fn calls_name_a_key_although_the_compacted_revisions_differ() {
     let cluster = restored_cluster(&dir, &["red", "blue"]).await;
 
     let (code, text) = check_through_calls(&cluster, "").await;
-    assert!(code == 1 && text.contains("\nkey colour\n"), "{text}");
+    assert!(code == 1 && text.contains("\nkey \"colour\"\n"), "{text}");
 }
 
 /// This is when the runbook calls for the check.
@@ -363,7 +372,7 @@ async fn calls_find_a_different_key_on_a_learner() {
     cluster.remove(1, 0).await;
 
     let (code, text) = check_through_calls(&cluster, "").await;
-    assert!(code == 1 && text.contains("\nkey colour\n"), "{text}");
+    assert!(code == 1 && text.contains("\nkey \"colour\"\n"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -342,3 +342,10 @@ async fn under_the_name_etcd_a_terminal_gets_only_log_lines() {
     let text = wait_for_text(&output, "stopping").await;
     assert!(text.lines().all(|line| line.starts_with('{')), "{text}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plain_call_to_a_tls_port_names_the_option_for_the_ca() {
+    let server = Server::start(Settings::new(Program::Stele).tls()).await;
+    let error = crate::calls::stele(&server.address(), "get a").unwrap_err();
+    assert!(error.contains("--cacert"), "{error}");
+}

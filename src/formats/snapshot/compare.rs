@@ -16,7 +16,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aws_lc_rs::digest::{SHA256, digest};
-use bytes::Bytes;
 
 use super::hash::hash_of_keys;
 use super::restore::{accounts, alarms, all_of, quotas};
@@ -122,7 +121,7 @@ fn differently_salted(files: &[SnapshotFile]) -> Result<BTreeSet<String>, FileEr
     let mut hashes = BTreeMap::<String, BTreeSet<Vec<u8>>>::new();
     for file in files {
         for user in accounts(file)?.users {
-            let of_user = hashes.entry(user.name.escape_ascii().to_string());
+            let of_user = hashes.entry(quoted(&user.name));
             of_user.or_default().insert(user.password.to_vec());
         }
     }
@@ -178,17 +177,17 @@ fn items_of(
     for quota in quotas(file)? {
         if let Some(rate) = WriteRate::from_stored(&quota) {
             let limit = format!("{} bytes per second", rate.bytes_per_second);
-            add(format!("write rate {}", rate.prefix.escape_ascii()), limit);
+            add(format!("write rate {}", quoted(&rate.prefix)), limit);
             continue;
         }
         let limits = format!("{} keys, {} bytes", quota.max_keys, quota.max_bytes);
-        add(format!("quota {}", quota.prefix.escape_ascii()), limits);
+        add(format!("quota {}", quoted(&quota.prefix)), limits);
     }
     let accounts = accounts(file)?;
     add("auth enabled".into(), accounts.is_enabled.to_string());
     add("auth revision".into(), accounts.revision.to_string());
     for user in &accounts.users {
-        let name = user.name.escape_ascii().to_string();
+        let name = quoted(&user.name);
         add(
             format!("user {name}"),
             describe_user(user, salted.contains(&name)),
@@ -196,7 +195,7 @@ fn items_of(
     }
     for role in &accounts.roles {
         add(
-            format!("role {}", role.name.escape_ascii()),
+            format!("role {}", quoted(&role.name)),
             describe_permissions(&role.key_permission),
         );
     }
@@ -214,6 +213,20 @@ fn items_of(
     Ok(items)
 }
 
+/// Shows a key or a name in quotes, with invisible characters escaped. A long one is cut, and its
+/// checksum tells it from others with the same beginning.
+pub(crate) fn quoted(name: &[u8]) -> String {
+    const MAX_SHOWN: usize = 200;
+    let start = match str::from_utf8(name) {
+        Ok(text) if text.len() <= MAX_SHOWN => return format!("{text:?}"),
+        Ok(text) => format!("{:?}", &text[..text.floor_char_boundary(MAX_SHOWN)]),
+        Err(_) if name.len() <= MAX_SHOWN => return format!("\"{}\"", name.escape_ascii()),
+        Err(_) => format!("\"{}\"", name[..MAX_SHOWN].escape_ascii()),
+    };
+    let checksum = crc32c::crc32c(name);
+    format!("{start}... ({} bytes with CRC {checksum:08x})", name.len())
+}
+
 pub(crate) fn describe_member(mut member: Member) -> String {
     member.peer_ur_ls.sort();
     member.client_ur_ls.sort();
@@ -228,8 +241,7 @@ pub(crate) fn describe_member(mut member: Member) -> String {
 
 /// Shows a digest in place of the password's hash, which should not end up in a terminal's log.
 fn describe_user(user: &StoredUser, has_own_salt: bool) -> String {
-    let quoted = |role: &Bytes| format!("\"{}\"", role.escape_ascii());
-    let roles = Vec::from_iter(user.roles.iter().map(quoted)).join(", ");
+    let roles = Vec::from_iter(user.roles.iter().map(|role| quoted(role))).join(", ");
     if has_no_password(user) {
         return format!("roles [{roles}], no password");
     }
@@ -249,10 +261,28 @@ pub(crate) fn describe_permissions(permissions: &[Permission]) -> String {
     let mut permissions: Vec<String> = permissions
         .iter()
         .map(|each| {
-            let (key, end) = (each.key.escape_ascii(), each.range_end.escape_ascii());
-            format!("type {} from \"{key}\" to \"{end}\"", each.perm_type)
+            let (key, end) = (quoted(&each.key), quoted(&each.range_end));
+            format!("type {} from {key} to {end}", each.perm_type)
         })
         .collect();
     permissions.sort();
     format!("permissions [{}]", permissions.join(", "))
+}
+#[cfg(test)]
+mod tests {
+    use super::quoted;
+
+    #[test]
+    fn names_that_differ_look_different() {
+        assert_eq!(quoted(b"k/ "), r#""k/ ""#);
+        assert_eq!(
+            quoted("J\u{fc}rgen\u{200b}".as_bytes()),
+            "\"J\u{fc}rgen\\u{200b}\""
+        );
+        assert_eq!(quoted(b"\xff\x1b"), r#""\xff\x1b""#);
+
+        let long = |end: &str| quoted(("\u{20ac}".repeat(1000) + end).as_bytes());
+        assert!(long("a").len() < 250);
+        assert_ne!(long("a"), long("b"));
+    }
 }

@@ -31,7 +31,7 @@ pub mod v2_store;
 pub(super) use cluster::raft_learners;
 pub use cluster::{ClusterRows, parse_version};
 pub use compare::{Comparison, DifferingItem, MemberSource, compare, compare_members};
-pub(crate) use compare::{NOT_COMPARED, describe_member, describe_permissions, difference};
+pub(crate) use compare::{NOT_COMPARED, describe_member, describe_permissions, difference, quoted};
 pub use file::{CHECKSUM_LEN, FileError, SnapshotFile, SnapshotStatus};
 pub use hash::{HashError, hash_kv};
 pub use peer::{PeerSnapshot, PeerSnapshotError, load_from_peer};

@@ -14,8 +14,7 @@ use prost::Message as _;
 
 use crate::cli::client::error::CallError;
 use crate::cli::client::member::FoundMember;
-use crate::cli::print::printable;
-use crate::formats::snapshot::{DifferingItem, difference};
+use crate::formats::snapshot::{DifferingItem, difference, quoted};
 use crate::proto::client::etcdserverpb::kv_client::KvClient;
 use crate::proto::client::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::proto::client::mvccpb::KeyValue;
@@ -120,7 +119,7 @@ impl KeyPages {
 
         let compared = by_key.into_iter();
         compared
-            .filter_map(|(key, values)| difference(&format!("key {}", printable(key)), values))
+            .filter_map(|(key, values)| difference(&format!("key {}", quoted(key)), values))
             .collect()
     }
 }
@@ -190,7 +189,7 @@ mod tests {
             let mut fewer = all.clone();
             fewer.remove(lost);
             let (items, _) = compare(&[all.clone(), fewer], 1);
-            assert_eq!(items, [format!("key {lost:04}")]);
+            assert_eq!(items, [format!(r#"key "{lost:04}""#)]);
         }
     }
 

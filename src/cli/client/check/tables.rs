@@ -13,7 +13,7 @@ use crate::cli::client::error::CallError;
 use crate::cli::client::member::FoundMember;
 use crate::cli::client::{Link, convert};
 use crate::formats::snapshot::{
-    DifferingItem, NOT_COMPARED, describe_member, describe_permissions, difference,
+    DifferingItem, NOT_COMPARED, describe_member, describe_permissions, difference, quoted,
 };
 use crate::proto::authpb::Permission;
 use crate::proto::client::etcdserverpb::auth_client::AuthClient;
@@ -97,13 +97,13 @@ async fn add_quotas(link: Link, items: &mut Items) -> Result<(), CallError> {
     let list = unless(Code::Unimplemented, list)?.unwrap_or_default();
     for quota in list.quotas.into_iter().filter_map(|status| status.quota) {
         let limits = format!("{} keys, {} bytes", quota.max_keys, quota.max_bytes);
-        items.insert(format!("quota {}", quota.prefix.escape_ascii()), limits);
+        items.insert(format!("quota {}", quoted(&quota.prefix)), limits);
     }
 
     let list = space.write_rate_list(WriteRateListRequest::default()).await;
     for rate in unless(Code::Unimplemented, list)?.unwrap_or_default().rates {
         let limit = format!("{} bytes per second", rate.bytes_per_second);
-        items.insert(format!("write rate {}", rate.prefix.escape_ascii()), limit);
+        items.insert(format!("write rate {}", quoted(&rate.prefix)), limit);
     }
     Ok(())
 }
@@ -126,7 +126,7 @@ async fn add_accounts(link: Link, items: &mut Items) -> Result<(), CallError> {
     // A listed user or role is not found if it has just been deleted, or if its name is not UTF-8.
     let list = auth.user_list(AuthUserListRequest {}).await?;
     for name in list.into_inner().users {
-        let item = format!("user {}", name.as_bytes().escape_ascii());
+        let item = format!("user {}", quoted(name.as_bytes()));
         let user = auth.user_get(AuthUserGetRequest { name }).await;
         let value = match unless(Code::FailedPrecondition, user)? {
             Some(user) => format!("roles {:?}", user.roles),
@@ -137,7 +137,7 @@ async fn add_accounts(link: Link, items: &mut Items) -> Result<(), CallError> {
 
     let list = auth.role_list(AuthRoleListRequest {}).await?;
     for role in list.into_inner().roles {
-        let item = format!("role {}", role.as_bytes().escape_ascii());
+        let item = format!("role {}", quoted(role.as_bytes()));
         // Only some releases of etcd show the stored permissions of this role (AUT-21).
         if role == "root" {
             items.insert(item, "all permissions".to_owned());

@@ -77,6 +77,9 @@ fn parse(bytes: &[u8]) -> Result<KeysAndValues, String> {
     if text.trim().is_empty() {
         return Err("it is empty".to_owned());
     }
+    if text.starts_with("\"ClusterID\" : ") {
+        return Err("it is the output of `-w fields`: repeat the get with `-w json`".to_owned());
+    }
     if let Ok(response) = serde_json::from_str::<GetOutput>(text) {
         if response.more == Some(true) {
             return Err("it has \"more\":true, so it lacks keys: repeat the get without --limit, or remove that field".to_owned());
@@ -244,6 +247,7 @@ mod tests {
                 "%TAG !e! tag:yaml.org,2002:\n---\na: !e!binary YQ==",
                 "%TAG",
             ),
+            ("\"ClusterID\" : 1\n\"Key\" : \"a\"\n", "-w fields"),
             ("a: ! b", r#""!""#),
             ("!x a: b", r#""!x""#),
             ("a:\n  !!binary YWJj", r#""!!binary""#),
