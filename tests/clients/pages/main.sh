@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
 # Tests the pages of docs/ that start their own servers. All sh blocks of a page run in one shell
 # and an empty directory, and each must print the text block that follows it. The page's ports are
-# replaced by free ones. etcd and its tools must be in the path.
+# replaced by free ones. etcd, its tools and grpcurl must be in the path.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../check.sh"
+source "$here/blocks.sh"
 docs=$here/../../../docs
 scratch=$(mktemp -d)
+output=$scratch/printed
 finish() {
     jobs -p | xargs --no-run-if-empty kill -9 2>/dev/null || true
     wait 2>/dev/null || true
@@ -20,8 +22,10 @@ server() {
     cat >"$scratch/bin/$1" <<END
 #!/usr/bin/env bash
 if [[ \$1 == --* && " \$* " != *" --listen-client-urls "* ]]; then
-    set -- "\$@" --listen-client-urls "\$CLIENT_URL" --advertise-client-urls "\$CLIENT_URL" \
-        --listen-peer-urls "\$PEER_URL"
+    set -- "\$@" --listen-client-urls "\$CLIENT_URL" --advertise-client-urls "\$CLIENT_URL"
+fi
+if [[ \$1 == --* && " \$* " != *" --listen-peer-urls "* ]]; then
+    set -- "\$@" --listen-peer-urls "\$PEER_URL"
 fi
 exec -a "$1" "$2" "\$@"
 END
@@ -31,6 +35,8 @@ STELE_SERVER=$(realpath "$STELE_SERVER")
 server stele "$STELE_SERVER"
 server etcd "$(command -v etcd)"
 export PATH=$scratch/bin:$PATH
+# Without it, the guide would wait forever for its first call to succeed.
+hash grpcurl
 
 # run_page PAGE [EDIT]: runs a page, after applying the sed command EDIT to it.
 run_page() {
@@ -39,6 +45,7 @@ run_page() {
     export CLIENT_URL=http://localhost:$first PEER_URL=http://localhost:$((first + 1))
     export ETCDCTL_ENDPOINTS=localhost:$first
     cd "$(mktemp -d "$scratch/page.XXXX")"
+    echo "-- $page"
     while IFS= read -r line; do
         case $line in
         '```'?*) kind=${line#'```'} block='' ;;
@@ -46,15 +53,9 @@ run_page() {
             if [[ $kind == sh ]]; then
                 commands=$block
             elif [[ $kind == text ]]; then
-                # Do not use a subshell, because later blocks use the servers that this block
-                # starts.
                 set +e
-                eval "$commands" >"$scratch/output" </dev/null
+                check_step "$commands" "$block"
                 set -e
-                # Append a dot, because command substitution would otherwise strip trailing
-                # newlines.
-                equals "$commands" "$block." "$(cat "$scratch/output"; echo .)"
-                pass "$page: ${commands%%$'\n'*}"
             fi
             kind=''
             ;;
@@ -74,8 +75,9 @@ for page in archive backup undo moving quorum-lost tls; do
     run_page "operate/$page"
 done
 run_page use/guide
-# The guide says that it holds for etcd too.
-run_page use/guide 's/^stele --data-dir/etcd --data-dir/'
+# The guide says that it holds for etcd too, given the proto files that it has just saved from stele.
+protos="-import-path $PWD/proto -proto etcdserverpb/rpc.proto -proto v3electionpb/v3election.proto"
+run_page use/guide "s/^stele --data-dir/etcd --data-dir/; s|grpcurl -|grpcurl $protos -|"
 kill $other_job
 "$here/runbooks.sh"
 ((passed > 0))
