@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Starts the manual's lasting cluster in a checkout of git's index, made as on Windows. It must end with
-# three healthy members and no warning. Then checks that every compose file builds a missing image once.
+# three healthy members and no warning. Then checks that the compose files build a missing image once.
 # A short Dockerfile stands in for the compilation.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
@@ -18,7 +18,8 @@ printf 'FROM %s\n%s\nCOPY docker/entry /usr/local/bin/\n' "$STELE_IMAGE" "$argum
 unset STELE_IMAGE STELE_PROFILE ETCD_INITIAL_CLUSTER_STATE
 # Rename the default image, because the user may have one.
 image=stele-test-clone
-mapfile -t files < <(grep -l STELE_IMAGE docker/*.yaml)
+# The test cluster builds nothing, so that a copy of its file works in any repository.
+mapfile -t files < <(grep -l STELE_IMAGE --exclude test-cluster.yaml docker/*.yaml)
 sed -i "s/STELE_IMAGE:-stele}/STELE_IMAGE:-$image}/" "${files[@]}"
 before_finish() {
     compose down --volumes

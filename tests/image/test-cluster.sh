@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the README's Compose command on a copy of its file in another folder, and prints how long it
 # takes. The members must serve the four calls, survive a kill and a cut, keep their data when `up` replaces
-# them, and leave nothing after `down --volumes`.
+# them, and leave nothing after `down --volumes`. A second cluster must not notice their faults and resets.
 # A generated client in the same project must keep its counter, its watch and its lease meanwhile.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
@@ -13,6 +13,9 @@ reference=${CARGO_TARGET_DIR:-$PWD/target}/reference
 command -v protoc >/dev/null || install_packages protobuf-compiler
 PATH=$reference:$(scripts/install-go.sh):$PATH
 ports=(2379 22379 32379)
+
+second=$COMPOSE_PROJECT_NAME-second
+before_finish() { compose -p "$second" down --volumes; }
 
 everything() {
     docker ps --all --quiet
@@ -26,6 +29,8 @@ yaml=$scratch/docker/test-cluster.yaml
 cp docker/test-cluster.yaml "$yaml"
 expect 'the project' 'name: stele-test-cluster' \
     "$(env -u COMPOSE_PROJECT_NAME docker compose -f "$yaml" config | grep '^name:')"
+default_images() { env -u STELE_IMAGE docker compose -f "$1" config --images | sort -u; }
+expect 'the image of `docker compose up`' "$(default_images compose.yaml)" "$(default_images "$yaml")"
 
 command=$(grep '^docker compose ' README.md)
 began=$(date +%s%3N)
@@ -39,8 +44,8 @@ for number in 1 2 3; do
 done
 etcdctl endpoint health --cluster
 compose logs --no-color >"$scratch/logs"
-grep -q '"level":"info"' "$scratch/logs"
-expect "stele's warnings" '' "$(grep -E '"level":"(warn|error|fatal)"' "$scratch/logs")"
+expect 'the warnings of fault injection' 3 "$(grep --count 'fault injection is on' "$scratch/logs")"
+expect "stele's other warnings" '' "$(grep -E '"level":"(warn|error|fatal)"' "$scratch/logs" | grep -v 'fault injection is on')"
 
 call() { grpcurl -plaintext -max-time 60 -format text -d "$2" "127.0.0.1:$port" "etcdserverpb.$1"; }
 for port in "${ports[@]}"; do
@@ -55,6 +60,39 @@ for port in "${ports[@]}"; do
     kill $!
 done
 
+# run_block HEADING NUMBER [LINE]: runs a code block of the page, or one line of it.
+run_block() {
+    local commands
+    commands=$(code_block docs/start/containers.md "$1" "$2" | sed -n "${3:-}p")
+    commands=${commands//stele-second/$second}
+    eval "${commands//stele-test-cluster/$COMPOSE_PROJECT_NAME}"
+}
+put_job() { "$ETCDCTL" --endpoints "127.0.0.1:$1" put "/jobs/$1" queued 2>&1; }
+jobs_at() { "$ETCDCTL" --endpoints "127.0.0.1:$1" get --prefix /jobs/ --keys-only | xargs; }
+
+run_block 'Two test clusters at once' 1
+expect "the second cluster's ports" '127.0.0.1:13379 127.0.0.1:23379 127.0.0.1:3379' \
+    "$(compose -p "$second" ps --quiet | xargs -n 1 docker port | sed 's/.* //' | sort | xargs)"
+expect "the second cluster's URLs" 'http://127.0.0.1:13379 http://127.0.0.1:23379 http://127.0.0.1:3379' \
+    "$("$ETCDCTL" --endpoints 127.0.0.1:3379 member list | cut -d , -f 5 | sort | xargs)"
+
+run_block 'Faults in the test cluster' 1
+for port in "${ports[@]}"; do
+    expect "a lost reply through $port" 'Error: etcdserver: request timed out' "$(put_job "$port" | tail -n 1)"
+done
+expect 'no fault in the second cluster' OK "$(put_job 3379)"
+expect 'the writes whose replies were lost' '/jobs/22379 /jobs/2379 /jobs/32379' "$(jobs_at 2379)"
+run_block 'Faults in the test cluster' 2
+expect 'the jobs after the reset' '' "$(jobs_at 22379)"
+expect 'no reset in the second cluster' /jobs/3379 "$(jobs_at 23379)"
+compose -p "$second" down --volumes
+
+STELE_PORT_1=0 STELE_PORT_2=0 STELE_PORT_3=0 compose -p "$second" up --wait
+free_port=$(compose -p "$second" port stele1 2379)
+expect 'the address of a free port' 127.0.0.1 "${free_port%:*}"
+expect 'a put through a free port' OK "$(put_job "${free_port#*:}")"
+compose -p "$second" down --volumes
+
 # With all members killed, none can have copied the data from another.
 members=$(etcdctl member list)
 compose kill
@@ -67,13 +105,8 @@ in_time 'a put without stele1' "$ETCDCTL" --endpoints 127.0.0.1:22379 put greeti
 compose up --wait
 expect 'stele1 has caught up' again "$(etcdctl get greeting --print-value-only)"
 
-# run_block NUMBER [LINE]: runs a code block of the page, or one line of it.
-run_block() {
-    local commands
-    commands=$(code_block docs/start/containers.md 'A cluster for tests' "$1" | sed -n "${2:-}p")
-    eval "${commands//stele-test-cluster/$COMPOSE_PROJECT_NAME}"
-}
-has_health() { [[ $(grpcurl -plaintext -max-time 5 127.0.0.1:2379 grpc.health.v1.Health/Check) == *\"$1\"* ]]; }
+# Clients follow Watch. Its stream ends only with the timeout.
+has_health() { [[ $(grpcurl -plaintext -max-time 2 127.0.0.1:2379 grpc.health.v1.Health/Watch) == *\"$1\"* ]]; }
 # Prints the lowest of the clients' counters.
 count() { "$ETCDCTL" --endpoints 127.0.0.1:22379 get --prefix generated/ --print-value-only | sort -n | sed -n 1p; }
 has_counted_beyond() { (($(count) > $1 + 10)); }
@@ -95,19 +128,19 @@ for _ in 1 2 3; do
 done
 in_time 'the clients count' has_counted_beyond 0
 
-run_block 3
+run_block 'A cluster for tests' 3
 in_time 'stele1 reports the cut' has_health NOT_SERVING
 in_time 'a put during the cut' "$ETCDCTL" --endpoints 127.0.0.1:22379 put greeting cut
 # A lease of 30 s ends in this time, unless its stream leaves the member.
 sleep 33
 in_time 'the clients count during the cut' has_counted_beyond "$(count)"
-run_block 4
+run_block 'A cluster for tests' 4
 in_time 'stele1 serves again' has_health SERVING
 expect 'stele1 has caught up after the cut' cut "$(etcdctl get greeting --print-value-only)"
 
-run_block 2 1
+run_block 'A cluster for tests' 2 1
 in_time 'the clients count without stele1' has_counted_beyond "$(count)"
-run_block 2 2
+run_block 'A cluster for tests' 2 2
 in_time 'stele1 serves after its start' has_health SERVING
 expect 'the containers after the faults' "$containers" "$(compose ps --quiet)"
 
@@ -128,8 +161,8 @@ expect 'the keys after a plain down' '' "$(etcdctl get '' --prefix)"
 compose down --volumes
 docker volume rm "${volumes[@]}" >/dev/null
 
-# On macOS and Windows, the cluster uses the image that `docker compose up` has built.
-STELE_DROP_IN_IMAGE=$STELE_IMAGE compose up --wait
+# STELE_IMAGE may also name the image without an entry point.
+STELE_IMAGE=$STELE_DROP_IN_IMAGE compose up --wait
 etcdctl endpoint health --cluster
 compose down --volumes
 expect 'containers, networks and volumes' "$before" "$(everything)"

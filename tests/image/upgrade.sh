@@ -17,7 +17,7 @@ export DOCKER_VOLUME_DIRECTORY=$scratch TLS_DIRECTORY=$PWD/tests/data/tls
 
 # The runs below have a project of their own, so the names that users get are only compared.
 names() { env -u COMPOSE_PROJECT_NAME docker compose -f "$1" config | grep -E '^ *name: '; }
-for file in compose.yaml docker/{single,cluster,cluster-auto,archive,archive-cluster,faults}.yaml; do
+for file in compose.yaml docker/{single,cluster,cluster-auto,archive,archive-cluster,faults,test-cluster}.yaml; do
     expect "the project and volumes of $file" "$(names "$former/$file")" "$(names "$file")"
 done
 
@@ -52,6 +52,9 @@ upgrade() {
 for file in compose.yaml docker/{single,cluster,cluster-auto,archive,archive-cluster}.yaml; do
     upgrade "$former/$file" "$file"
 done
+
+# The former test cluster had its data in volumes only with the image `stele`.
+STELE_DROP_IN_IMAGE=$former_image upgrade "$former/docker/test-cluster.yaml" docker/test-cluster.yaml
 
 # Files that were written for other images stay the same. bitnami-cluster.yaml has no volume either.
 for file in tests/image/compose/{apisix,bitnami,flags,milvus,patroni}.yaml; do
