@@ -18,9 +18,16 @@ stele() { "$STELE_SERVER" "$@"; }
 
 # shellcheck source=tests/support/page.sh
 source "$here/../../support/page.sh"
-code_block "$here/../../../docs/use/testing.md" 'A complete test' 1 >"$work/javascript/stock.js"
-stele dev --port 0 -- node "$work/javascript/stock.js"
-pass "the manual's complete test"
+page=$here/../../../docs/use/testing.md
+code_block "$page" 'A server for each test' 1 >"$work/javascript/stock.js"
+mkdir -p "$work/javascript/bin"
+ln -sf "$(realpath "$(command -v "$STELE_SERVER")")" "$work/javascript/bin/stele"
+PATH=$work/javascript/bin:$PATH node "$work/javascript/stock.js"
+pass "the manual's tests with a server each"
+
+commands=$(code_block "$page" 'From any language' 1 | sed 's/^curl/curl --silent --fail/; s/localhost:2379/$address/')
+stele dev --port 0 -- bash -ec "address=\${ETCD_ENDPOINTS#http://}; $commands"
+pass "the manual's calls from any language"
 
 # finds COMPLAINT COMMAND...
 finds() {
