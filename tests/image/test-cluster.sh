@@ -2,7 +2,7 @@
 # Runs the README's Compose command on a copy of its file in another folder, and prints how long it
 # takes. The members must serve the four calls, survive a kill and a cut, keep their data when `up` replaces
 # them, and leave nothing after `down --volumes`. A second cluster must not notice their faults and resets.
-# A generated client in the same project must keep its counter, its watch and its lease meanwhile.
+# Three copies of the example's scheduler in the same project must assign jobs and keep their leases meanwhile.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 source tests/clients/generated/build.sh
@@ -107,9 +107,16 @@ expect 'stele1 has caught up' again "$(etcdctl get greeting --print-value-only)"
 
 # Clients follow Watch. Its stream ends only with the timeout.
 has_health() { [[ $(grpcurl -plaintext -max-time 2 127.0.0.1:2379 grpc.health.v1.Health/Watch) == *\"$1\"* ]]; }
-# Prints the lowest of the clients' counters.
-count() { "$ETCDCTL" --endpoints 127.0.0.1:22379 get --prefix generated/ --print-value-only | sort -n | sed -n 1p; }
+# Prints the lowest number of jobs that a client has seen assigned.
+count() {
+    local client
+    for client in "${clients[@]}"; do docker logs "$client" 2>/dev/null | grep --count '^job '; done | sort -n | sed -n 1p
+}
 has_counted_beyond() { (($(count) > $1 + 10)); }
+# Each key is named after its candidate's lease. It is missing for a moment between two calls of Campaign.
+candidates() { "$ETCDCTL" --endpoints 127.0.0.1:22379 get --prefix scheduler/leader/ --keys-only | xargs; }
+has_three_candidates() { first_candidates=$(candidates) && (($(wc -w <<<"$first_candidates") == 3)); }
+has_same_candidates() { [[ $(candidates) == "$first_candidates" ]]; }
 
 # Earlier releases documented this command.
 containers=$(compose ps --quiet)
@@ -119,34 +126,36 @@ expect 'the containers after a command with both files' "$containers" "$(compose
 mkdir "$scratch/app"
 (run_go_block 1 "$scratch/app")
 (build_go_example "$scratch/app")
-# Each of the three clients has its streams on any member, so one is likely to meet each fault.
+# Each of the three clients calls any member, so one is likely to meet each fault.
 clients=()
 for _ in 1 2 3; do
     start --network "${COMPOSE_PROJECT_NAME}_default" --volume "$scratch/app/bin:/app:ro" --no-healthcheck \
         --env STELE_ENDPOINT=dns:///stele:2379 --env STELE_SECONDS=3600 --entrypoint /app/app "$STELE_DROP_IN_IMAGE"
     clients+=("$container")
 done
-in_time 'the clients count' has_counted_beyond 0
+in_time 'jobs are assigned' has_counted_beyond 0
+in_time 'all clients campaign' has_three_candidates
 
 run_block 'A cluster for tests' 3
 in_time 'stele1 reports the cut' has_health NOT_SERVING
 in_time 'a put during the cut' "$ETCDCTL" --endpoints 127.0.0.1:22379 put greeting cut
-# A lease of 30 s ends in this time, unless its stream leaves the member.
+# A lease of 30 s ends in this time, unless its renewals leave the member.
 sleep 33
-in_time 'the clients count during the cut' has_counted_beyond "$(count)"
+in_time 'jobs are assigned during the cut' has_counted_beyond "$(count)"
 run_block 'A cluster for tests' 4
 in_time 'stele1 serves again' has_health SERVING
 expect 'stele1 has caught up after the cut' cut "$(etcdctl get greeting --print-value-only)"
 
 run_block 'A cluster for tests' 2 1
-in_time 'the clients count without stele1' has_counted_beyond "$(count)"
+in_time 'jobs are assigned without stele1' has_counted_beyond "$(count)"
 run_block 'A cluster for tests' 2 2
 in_time 'stele1 serves after its start' has_health SERVING
 expect 'the containers after the faults' "$containers" "$(compose ps --quiet)"
+in_time 'all clients have kept their leases' has_same_candidates
 
 for client in "${clients[@]}"; do
     docker kill --signal INT "$client" >/dev/null
-    expect "a client's counter, events and lease" 0 "$(docker wait "$client")"
+    expect "a client's exit code" 0 "$(docker wait "$client")"
     remove "$client"
 done
 
