@@ -415,7 +415,7 @@ failover-short: $(chosen_server) failover-client ## 20 killed leaders cause no e
 	STELE_FAILOVER_SHORT=1 $(conditions) failover::kills
 
 .PHONY: failover-generated
-failover-generated: $(chosen_server) etcd ## as root: generated clients in four languages while members fail, in 15 minutes; OPTIONS=--help
+failover-generated: $(chosen_server) etcd ## as root: generated clients in four languages while members fail, in 30 minutes; OPTIONS=--help
 	@CARGO_TARGET_DIR=$(target) $(real_servers) tests/clients/generated/failover/main.sh $(reference) $(OPTIONS)
 
 .PHONY: failover-client

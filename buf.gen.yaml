@@ -2,12 +2,12 @@
 # see docs/use/clients.md.
 version: v2
 inputs:
-  # Only the public API. The other files in proto/stele are private, and gRPC's libraries have their
-  # own health service.
+  # Only the public API. The other files in proto/stele are private.
   - directory: .
     paths:
       - proto/authpb
       - proto/etcdserverpb
+      - proto/grpc/health
       - proto/mvccpb
       - proto/stele/contention.proto
       - proto/stele/faults.proto

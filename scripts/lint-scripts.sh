@@ -35,10 +35,11 @@ done
 
 mkdir -p "$tools/stubs"
 PATH=$tools/python/bin:$PATH python -m grpc_tools.protoc -I proto --mypy_out="quiet:$tools/stubs" \
-    --mypy_grpc_out="quiet:$tools/stubs" mvccpb/kv.proto authpb/auth.proto etcdserverpb/rpc.proto
+    --mypy_grpc_out="quiet:$tools/stubs" mvccpb/kv.proto authpb/auth.proto etcdserverpb/rpc.proto \
+    v3electionpb/v3election.proto
 MYPYPATH=$tools/stubs "$tools/python/bin/mypy" --strict --follow-imports=silent --cache-dir "$tools/mypy" \
     examples/generated-client/*.py tests/clients/generated/{,probes/}*.py
-MYPYPATH=tests/clients/kubernetes \
-    "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/clients/generated/failover/*.py
+MYPYPATH=tests/clients/kubernetes:$tools/stubs "$tools/python/bin/mypy" --strict --follow-imports=silent \
+    --cache-dir "$tools/mypy" tests/clients/generated/failover/*.py
 
 "$tools/bin/actionlint" .github/workflows/*

@@ -24,7 +24,7 @@ tar -xf ./*-"$architecture".tar.gz -C "$scratch" --strip-components 1
 [[ -x $scratch/lib/stele/bin/etcdctl ]]
 for file in lib/systemd/system/stele.service share/{doc/stele/LICENSE,zsh/site-functions/_stele} \
     share/doc/stele/{docs/README.md,docs/operate/tls.md,proto/etcdserverpb/rpc.proto} \
-    share/doc/stele/{proto,examples/generated-client}/service-config.json \
+    share/doc/stele/{proto/service-config.json,examples/generated-client/scheduler.go} \
     share/doc/stele/docker/test-cluster.yaml \
     share/bash-completion/completions/stele share/man/man1/stele{,-snapshot-restore}.1; do
     [[ -s $scratch/$file ]]

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Type-checks the console's page. Also checks the formatting and lints of the page, its tests
-# and the generated clients' probe in Node.
+# Type-checks the console's page. Also checks the formatting and lints of the page, its tests,
+# the generated clients' probe in Node and their example in TypeScript.
 #
 #   tests/clients/console/lint.sh TOOLS [--write]
 #
@@ -21,4 +21,5 @@ fi
 PATH=$tools/node_modules/.bin:$PATH
 tsc --noEmit --strict --allowJs --checkJs --target es2023 "$page"/scripts/*.js "$page"/scripts/*.d.ts
 cd "$here"
-biome check --error-on-warnings "${@:2}" "$page" ./*.js ../generated/probes/*.js
+biome check --error-on-warnings "${@:2}" "$page" ./*.js ../generated/probes/*.js \
+    ../../../examples/generated-client/*.ts

@@ -20,6 +20,6 @@ commands=$(code_block "$repository/docs/use/clients.md" 'Generate with buf' 1)
 eval "$commands"
 packages=$(find target/generated -name '*.pb.go' -printf '%h\n' | sed 's|.*/||' | sort -u | xargs)
 equals 'the public packages' \
-    'authpb contentionpb etcdserverpb faultspb mvccpb spacepb v3electionpb v3lockpb' "$packages"
+    'authpb contentionpb etcdserverpb faultspb grpc_health_v1 mvccpb spacepb v3electionpb v3lockpb' "$packages"
 equals 'new files that git sees' '' "$(git ls-files --others --exclude-standard)"
 pass 'buf'

@@ -16,6 +16,7 @@ run_go_block() {
 build_go_example() {
     cp examples/generated-client/* "$1"
     go -C "$1/go.etcd.io/etcd/api/v3" mod init go.etcd.io/etcd/api/v3
+    go -C "$1/go.etcd.io/etcd/server/v3" mod init go.etcd.io/etcd/server/v3
     CGO_ENABLED=0 go -C "$1" build -mod=mod -o bin/ .
 }
 
@@ -30,9 +31,16 @@ generate_python() {
     eval "${commands//\/tmp\/client/$1}"
 }
 
+# build_typescript_example FOLDER: generates the client, and checks the example's types while compiling it.
+build_typescript_example() {
+    local commands
+    commands=$(code_block docs/use/clients.md 'Generate a TypeScript client' 1)
+    npm_config_prefer_offline=true npm_config_audit=false npm_config_fund=false npm_config_ignore_scripts=true \
+        bash -euc "${commands//\/tmp\/ts-client/$1}"
+}
+
 # add_go_probe FOLDER: adds the package ./probe to the example's module in that folder.
 add_go_probe() {
     mkdir "$1/probe"
-    cp tests/clients/generated/probes/probe.go examples/generated-client/{channel,connect}.go "$1/probe"
-    cp proto/service-config.json "$1/probe"
+    cp tests/clients/generated/probes/probe.go examples/generated-client/scheduler.go "$1/probe"
 }

@@ -18,10 +18,7 @@ def audit_classes() -> dict[tuple[str, str], str]:
 
 
 def main() -> None:
-    # Go cannot embed a link, and a copy of the example's folder would break one.
     config = (REPOSITORY / "proto/service-config.json").read_text()
-    assert (REPOSITORY / "examples/generated-client/service-config.json").read_text() == config, "the copies differ"
-
     classes = audit_classes()
     repeated = []
     for entry in json.loads(config)["methodConfig"]:

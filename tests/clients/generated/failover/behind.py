@@ -71,6 +71,7 @@ def catch_up(members: Members, changes_route: bool, is_busy: bool) -> None:
 
 
 def keep_calls_by_default(members: Members) -> None:
+    members.options.append("--stele-report-health")
     members.options.append("--snapshot-count=100000")
     members.start()
     members.move_leader(LEADER)

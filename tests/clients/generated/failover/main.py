@@ -9,9 +9,12 @@ behind       A follower returns 60 MB behind, through a slow link. The first bou
              With -new-route, the leader changes its connection meanwhile, which reorders entries.
              With -busy, other clients keep reading and writing.
 default-*    With the health option alone, such a follower fails a gRPC probe, but keeps its clients.
-examples-*   Both examples keep their counter exact, miss no event and keep their lease.
+examples-*   Three copies of each scheduler of examples/generated-client assign each job once, and no
+             write of a former leader is accepted. scenarios.py has the faults.
+planted-*    Those checks fail if one safeguard is removed from the scheduler.
 elections    Twenty killed leaders never make both survivors NOT_SERVING.
-etcd-*       The examples run on a healthy etcd. Its cuts are measured, and not judged.
+etcd-*       The examples meet the same faults on etcd, except for injected ones. The probes' calls
+             during its cuts are measured, and not judged.
 
 The suite judges times, so it needs an idle machine. main.sh starts it in namespaces of its own.
 """
@@ -27,8 +30,9 @@ from pathlib import Path
 
 import behind
 import calls
-import counters
 import elections
+import planted
+import scenarios
 from members import Members, cut, freeze, kill, set_up_network, stall, stop
 from servers import Failure
 
@@ -42,23 +46,24 @@ CASES: dict[str, Callable[[Members], object]] = {
     "behind-new-route": partial(behind.catch_up, changes_route=True, is_busy=False),
     "behind-busy": partial(behind.catch_up, changes_route=False, is_busy=True),
     "default-behind": behind.keep_calls_by_default,
-    "examples-cut": partial(counters.survive, fault=cut, seconds=counters.BEYOND_TTL_SECONDS),
-    "examples-frozen": partial(counters.survive, fault=freeze, seconds=counters.BEYOND_TTL_SECONDS),
-    "examples-killed": partial(counters.survive, fault=kill, seconds=3),
-    "examples-restarted": partial(counters.survive, fault=stop, seconds=0),
-    "examples-unknown-outcomes": counters.survive_unknown_outcomes,
+    "examples-calls": scenarios.failing_calls,
+    "examples-copies": partial(scenarios.failing_copies, chaos_seconds=60),
+    "examples-cut": partial(scenarios.failing_members, fault=cut, seconds=scenarios.BEYOND_TTL_SECONDS),
+    "examples-frozen": partial(scenarios.failing_members, fault=freeze, seconds=scenarios.BEYOND_TTL_SECONDS),
+    "examples-killed": partial(scenarios.failing_members, fault=kill, seconds=3),
+    "examples-restarted": partial(scenarios.failing_members, fault=stop, seconds=0),
+    **{f"planted-{name}": partial(planted.must_fail, plant=plant) for name, plant in planted.PLANTS.items()},
     "elections": elections.kill_leaders,
     "etcd-follower-cut": partial(calls.measure, fault=cut, hits_leader=False),
     "etcd-leader-cut": partial(calls.measure, fault=cut, hits_leader=True),
-    "etcd-examples": counters.run_without_faults,
 }
+CASES |= {f"etcd-{name}": case for name, case in CASES.items() if name.startswith("examples-")}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     for option in "--built", "--stele", "--reference":
         parser.add_argument(option, type=Path, required=True, help=argparse.SUPPRESS)
-    parser.add_argument("--without-health", action="store_true", help="omit --stele-report-health, to see cases fail")
     parser.add_argument("prefixes", nargs="*", default=[""], help=f"select from: {', '.join(CASES)}")
     arguments = parser.parse_args()
     for prefix in arguments.prefixes:
@@ -82,8 +87,6 @@ def passes(name: str, arguments: argparse.Namespace) -> bool:
         tempfile.TemporaryDirectory() as work,
         Members(Path(work), arguments.built, server, arguments.reference / "etcdctl") as members,
     ):
-        if not is_etcd and not arguments.without_health:
-            members.options.append("--stele-report-health")
         try:
             CASES[name](members)
         except Failure as failure:

@@ -25,6 +25,7 @@ add_go_probe "$built"
 CGO_ENABLED=0 go -C "$built" build -mod=mod -o bin/ ./probe
 go -C tests/clients/go/failover build -o "$built/bin/clientv3" ./probe
 
+build_typescript_example "$built/typescript"
 generate_python "$built"
 cp "$here"/../probes/probe.{js,py} tests/clients/javascript/package*.json "$built"
 npm ci --prefix "$built" --silent --ignore-scripts --no-audit --no-fund
@@ -33,6 +34,6 @@ javac -d "$built" -cp "$built/lib/*" "$here/../probes/Probe.java"
 cc -O2 -o "$built/bin/slow_disk" tests/robustness/conditions/slow_disk.c -pthread -lfuse3
 
 # The empty environment keeps the caller's proxies and server options out.
-env --ignore-environment PATH="$PATH" PYTHONPATH=tests/clients/kubernetes TMPDIR="$built" \
+env --ignore-environment PATH="$PATH" PYTHONPATH="tests/clients/kubernetes:$built" TMPDIR="$built" \
     unshare --net --pid --mount-proc --kill-child \
     python -B -u "$here/main.py" --built "$built" --stele "$stele" --reference "$reference" "${@:2}"

@@ -100,7 +100,7 @@ def stall(members: Members, member: int) -> Iterator[None]:
 
 
 @contextmanager
-def freeze(members: Members, member: int) -> Iterator[None]:
+def freeze(members: Cluster, member: int) -> Iterator[None]:
     process = members.processes.running[f"member-{member}"]
     process.send_signal(signal.SIGSTOP)
     yield
@@ -108,14 +108,14 @@ def freeze(members: Members, member: int) -> Iterator[None]:
 
 
 @contextmanager
-def kill(members: Members, member: int) -> Iterator[None]:
+def kill(members: Cluster, member: int) -> Iterator[None]:
     members.processes.kill(f"member-{member}")
     yield
     members.start_member(member, "new")
 
 
 @contextmanager
-def stop(members: Members, member: int) -> Iterator[None]:
+def stop(members: Cluster, member: int) -> Iterator[None]:
     members.processes.stop(f"member-{member}")
     yield
     members.start_member(member, "new")

@@ -1,4 +1,4 @@
-// The probe in Go; ../failover/calls.py says what a probe does. It is built with the example's connect.go.
+// The probe in Go; ../failover/calls.py says what a probe does. It is built with the example's scheduler.go.
 package main
 
 import (
@@ -14,14 +14,19 @@ import (
 )
 
 func main() {
-	conn, err := connect(os.Args[1])
+	// Unlike the example, a probe leaves the retries of reads to gRPC.
+	config, err := os.ReadFile("proto/service-config.json")
 	if err != nil {
 		log.Fatal(err)
 	}
-	kv := pb.NewKVClient(conn)
+	serviceConfig = string(config)
+	client, err := Connect(os.Args[1], "", "")
+	if err != nil {
+		log.Fatal(err)
+	}
 	for range time.Tick(100 * time.Millisecond) {
-		go report(kv.Range, &pb.RangeRequest{Key: []byte("go")})
-		go report(kv.Put, &pb.PutRequest{Key: []byte("go")})
+		go report(client.kv.Range, &pb.RangeRequest{Key: []byte("go")})
+		go report(client.kv.Put, &pb.PutRequest{Key: []byte("go")})
 	}
 }
 

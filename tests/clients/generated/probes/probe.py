@@ -1,22 +1,30 @@
-"""The probe in Python; ../failover/calls.py says what a probe does. It uses the example's connect.py."""
+"""The probe in Python; ../failover/calls.py says what a probe does. It uses the example's scheduler.py."""
 
+import asyncio
 import sys
 import time
+from pathlib import Path
 from typing import Any
 
-from connect import connect
+import scheduler
 from etcdserverpb import rpc_pb2 as pb
-from etcdserverpb.rpc_pb2_grpc import KVStub
 
 
-def report(method: Any, request: object) -> None:
+async def report(method: Any, request: object) -> None:
     began_ms = time.time_ns() // 1_000_000
-    call = method.future(request, timeout=3)
-    call.add_done_callback(lambda _: print(f"call {began_ms} {call.code().value[0]}\n", end="", flush=True))
+    code = await method(request, timeout=3).code()
+    print(f"call {began_ms} {code.value[0]}", flush=True)
 
 
-kv = KVStub(connect(sys.argv[1]))
-while True:
-    report(kv.Range, pb.RangeRequest(key=b"python"))
-    report(kv.Put, pb.PutRequest(key=b"python"))
-    time.sleep(0.1)
+async def main() -> None:
+    # Unlike the example, a probe leaves the retries of reads to gRPC.
+    scheduler.SERVICE_CONFIG = Path("proto/service-config.json").read_text()
+    kv = scheduler.Client(sys.argv[1]).kv
+    async with asyncio.TaskGroup() as calls:
+        while True:
+            calls.create_task(report(kv.Range, pb.RangeRequest(key=b"python")))
+            calls.create_task(report(kv.Put, pb.PutRequest(key=b"python")))
+            await asyncio.sleep(0.1)
+
+
+asyncio.run(main())
