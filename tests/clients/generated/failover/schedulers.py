@@ -165,8 +165,9 @@ class Schedulers:
         ended = Event()
 
         def keep_submitting() -> None:
-            while not ended.wait(0.1):
-                self.submit(2)
+            # On etcd, a third of the calls fail during a cut, and a leader then assigns about ten jobs a second.
+            while not ended.wait(0.2):
+                self.submit(1)
 
         with ThreadPoolExecutor() as pool:
             submitter = pool.submit(keep_submitting)
