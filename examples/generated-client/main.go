@@ -27,7 +27,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	name := cmp.Or(os.Getenv("STELE_SCHEDULER"), "scheduler")
+	name := cmp.Or(os.Getenv("STELE_SCHEDULER"), "demo")
 	scheduler := Scheduler{Client: client, Name: name, TTLSeconds: seconds("STELE_TTL", "30"), Decide: chooseWorker}
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

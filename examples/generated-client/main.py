@@ -23,7 +23,7 @@ PATIENCE_SECONDS = 120
 async def main() -> None:
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
     client = Client(setting("STELE_ENDPOINT", "localhost:2379"), setting("STELE_USER"), setting("STELE_PASSWORD"))
-    name = setting("STELE_SCHEDULER", "scheduler").encode()
+    name = setting("STELE_SCHEDULER", "demo").encode()
     scheduler = Scheduler(client, name, seconds("STELE_TTL", "30"), choose_worker)
     duration = seconds("STELE_SECONDS", "1")
 

@@ -11,7 +11,7 @@ import { Client, createdAt, Scheduler } from "./scheduler.js";
 const PATIENCE_MS = 120_000;
 
 const client = new Client(env.STELE_ENDPOINT || "localhost:2379", env.STELE_USER, env.STELE_PASSWORD);
-const name = env.STELE_SCHEDULER || "scheduler";
+const name = env.STELE_SCHEDULER || "demo";
 const scheduler = new Scheduler(client, name, seconds("STELE_TTL", "30"), chooseWorker);
 const duration = seconds("STELE_SECONDS", "1");
 
