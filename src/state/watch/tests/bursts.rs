@@ -63,7 +63,7 @@ fn events_join_once_a_flood_has_begun() {
 }
 
 #[test]
-fn the_sender_pauses_only_after_a_round_in_which_many_small_events_joined() {
+fn the_sender_begins_to_pause_after_a_round_in_which_many_small_events_joined() {
     let (script, hub, handle, mut responses) = start_bursts(&[]);
     handle.create(watch("a", 0));
     responses.all();
@@ -71,6 +71,8 @@ fn the_sender_pauses_only_after_a_round_in_which_many_small_events_joined() {
     let rounds = [
         (300, 1, false),
         (301, 1, true),
+        (1, 1, true),
+        (1, 1, true),
         (1, 1, false),
         (301, 4000, false),
     ];

@@ -15,8 +15,9 @@ use std::time::{Duration, Instant};
 /// as many as 1,000 leases cause when they end together.
 pub(crate) const FLOOD_RESPONSES: u32 = 2_000;
 
-/// The time per response at the highest rate that is no flood: 5,000 a second.
-const CALM_INTERVAL: Duration = Duration::from_micros(200);
+/// The time per response at the highest rate that is no flood. At that rate, a client on h2 can stop
+/// reading for 13 s.
+const CALM_INTERVAL: Duration = Duration::from_millis(1);
 
 /// etcd retries its blocked watchers after the same time.
 pub(crate) const FLOOD_PAUSE: Duration = Duration::from_millis(10);
@@ -25,8 +26,11 @@ pub(crate) const FLOOD_PAUSE: Duration = Duration::from_millis(10);
 /// keep pausing below 30,000 events a second.
 const PAUSE_RESPONSES: usize = 300;
 
-/// The responses between two pauses that gain nothing. With 2,000 watchers, two of three puts are
-/// then not delayed, and a client on h2 can leave three such runs unread.
+/// The sender gives up after this many pauses in a row that collect too little. One alone may just
+/// have missed a write.
+const TRIED_PAUSES: u32 = 3;
+
+/// It tries again after this many responses. A client on h2 can leave three such runs unread.
 const RETRY_RESPONSES: usize = 4_096;
 
 pub(super) struct Flood {
@@ -36,6 +40,7 @@ pub(super) struct Flood {
     /// The lead at which a flood begins.
     flood_lead: Duration,
     sent_since_pause: usize,
+    pauses_left: u32,
 }
 
 impl Flood {
@@ -45,6 +50,7 @@ impl Flood {
             measured_at: now,
             flood_lead: CALM_INTERVAL * flood_responses,
             sent_since_pause: 0,
+            pauses_left: 0,
         }
     }
 
@@ -66,13 +72,22 @@ impl Flood {
     /// The sender has emptied its queue with `sent` responses, which `joined` others had joined.
     /// Returns whether it should pause.
     pub(super) fn pauses_after(&mut self, sent: usize, joined: usize) -> bool {
+        if !self.is_on() {
+            self.pauses_left = 0;
+            return false;
+        }
+
         self.sent_since_pause += sent;
         let has_joined_many = joined > 0 && sent + joined > PAUSE_RESPONSES;
-        let pauses = self.is_on() && (has_joined_many || self.sent_since_pause >= RETRY_RESPONSES);
-        if pauses {
-            self.sent_since_pause = 0;
+        if has_joined_many || self.sent_since_pause >= RETRY_RESPONSES {
+            self.pauses_left = TRIED_PAUSES;
         }
-        pauses
+        if self.pauses_left == 0 {
+            return false;
+        }
+        self.pauses_left -= 1;
+        self.sent_since_pause = 0;
+        true
     }
 }
 
@@ -132,7 +147,7 @@ mod tests {
     fn large_batches_are_no_flood_if_there_is_time_between_them() {
         let mut stream = Stream::new(1);
         for _ in 0..100 {
-            assert!(!stream.round(200 * MILLISECOND, 1000));
+            assert!(!stream.round(1000 * MILLISECOND, 1000));
             assert!(!stream.flood.is_on());
         }
     }
@@ -145,23 +160,40 @@ mod tests {
         }
         assert!(stream.flood.is_on());
 
-        stream.round(500 * MILLISECOND, 1);
+        stream.round(2100 * MILLISECOND, 1);
         assert!(!stream.flood.is_on());
     }
 
     #[test]
+    fn waves_of_a_thousand_responses_are_a_flood_at_four_a_second() {
+        let mut stream = Stream::new(20);
+        for _ in 0..3 {
+            stream.round(250 * MILLISECOND, 50);
+        }
+        assert!(stream.flood.is_on());
+    }
+
+    #[test]
     fn a_client_that_awaits_its_events_meets_few_pauses() {
-        for (watchers, expected) in [(129, 9), (200, 14), (2000, 100)] {
-            let mut stream = Stream::new(watchers);
-            let pauses = (0..300).filter(|_| stream.round(MILLISECOND, 1)).count();
-            assert_eq!(pauses, expected, "{watchers} watchers");
+        let mut stream = Stream::new(200);
+        let pauses = (0..1000).filter(|_| stream.round(MILLISECOND, 1)).count();
+        assert!((1..140).contains(&pauses), "{pauses}");
+    }
+
+    /// With a put every 6 ms, the first pause catches one, and the second two.
+    #[test]
+    fn a_pause_that_just_misses_a_write_is_repeated() {
+        let mut stream = Stream::new(200);
+        while !stream.round(6 * MILLISECOND, 1) {}
+        for puts in [1, 2, 2, 1, 1, 2] {
+            assert!(stream.round(FLOOD_PAUSE, puts));
         }
     }
 
     #[test]
     fn the_sender_keeps_pausing_only_far_above_20_000_events_a_second() {
-        assert_eq!(Stream::new(4).delayed_puts(), 0);
-        assert!(Stream::new(20).delayed_puts() < 500);
+        assert_eq!(Stream::new(1).delayed_puts(), 0);
+        assert!(Stream::new(20).delayed_puts() < 1500);
         assert!(Stream::new(40).delayed_puts() > 9_800);
     }
 }
