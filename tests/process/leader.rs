@@ -176,3 +176,21 @@ async fn the_fault_no_leader_ends_a_waiting_lock_or_campaign_and_leaves_its_key(
     )
     .await;
 }
+
+/// The caller does not know the lease that the server has granted, so it could not take the key over.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_call_without_a_lease_leaves_no_key() {
+    let server = Server::start(Settings::new(Program::Stele).argument("--stele-faults")).await;
+    contend(server.channel(), 0).await.unwrap();
+    let call = tokio::spawn(contend(server.channel(), 0));
+    let wait = Wait::until("the key is in the queue");
+    while places(&server).await.len() < 2 {
+        wait.again("one key").await;
+    }
+
+    stele(&server.url(), "fault add no-leader --duration 1h").unwrap();
+    assert_eq!(call.await.unwrap().unwrap_err().code(), Code::Unavailable);
+    stele(&server.url(), "fault clear").unwrap();
+    server.client().put("later", "than the removal").await;
+    assert_eq!(places(&server).await.len(), 1);
+}

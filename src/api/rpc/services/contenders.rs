@@ -16,7 +16,7 @@
 //! even while an older key exists: Go's `Election.Campaign` wins without checking its own key.
 //!
 //! **A call that ends because of `hasleader` leaves its key**, so that the caller keeps its place when
-//! it calls again on another member.
+//! it calls again on another member. That needs the same lease, so the caller must have named one.
 //!
 //! If a waiting caller's key is deleted or its lease expires, that caller never wins.
 
@@ -76,6 +76,8 @@ pub(crate) struct Contender {
     /// The revision at which this call has written the key.
     written: i64,
     pub(crate) lease: i64,
+    /// False if the lease was granted for this call, so that no other call can take the key over.
+    is_repeatable: bool,
     /// Header of the transaction that created or found the key.
     pub(crate) header: Option<ResponseHeader>,
     /// `None` if the caller did not have to wait, or has finished waiting.
@@ -139,6 +141,7 @@ impl Contenders {
         mut lease: i64,
         value: Option<Bytes>,
     ) -> Result<Contender> {
+        let is_repeatable = lease != 0;
         if lease == 0 {
             let (caller, ttl) = (caller.clone(), LEASE_SECONDS);
             let message = LeaseGrantRequest { ttl, id: 0 };
@@ -159,6 +162,7 @@ impl Contenders {
                 created: revision_of(&reply),
                 written: revision_of(&reply),
                 lease,
+                is_repeatable,
                 header: reply.header,
                 removal: None,
             };
@@ -226,8 +230,11 @@ impl Contenders {
             waited = self.wait(caller, name, contender) => waited,
             () = self.shutdown.cancelled() => Err(status::STOPPED.into()),
             refusal = leader_lost(&self.consensus, &self.faults), if caller.requires_leader => {
-                contender.removal = None;
-                Err(refusal.into())
+                if contender.is_repeatable {
+                    contender.removal = None;
+                }
+                // Otherwise the removal runs at the drop, because it must wait for a leader.
+                return Err(refusal.into());
             }
         };
         let removal = contender.removal.take();
