@@ -89,18 +89,15 @@ impl CallError {
     }
 
     /// Names the innermost cause, because the outer ones say only "connection error".
-    pub(super) fn broken(error: &(dyn Error + 'static)) -> CallError {
-        if let Some(cause) = error.source() {
-            return CallError::broken(cause);
+    pub(super) fn broken(error: &dyn Error) -> CallError {
+        match error.source() {
+            Some(cause) => CallError::broken(cause),
+            // A port with TLS closes a plain connection, and the error is then like any other.
+            None => CallError::other(format!(
+                "the connection broke: {error}; if it always does, check the options for TLS, such \
+                 as --cacert"
+            )),
         }
-        // An alert of TLS, or a response of HTTP/1, reads as the header of a huge frame.
-        let reason = error.downcast_ref().and_then(h2::Error::reason);
-        if reason == Some(h2::Reason::FRAME_SIZE_ERROR) {
-            return CallError::other(
-                "the endpoint does not answer in HTTP/2; if it has TLS, use https:// and give its CA with --cacert",
-            );
-        }
-        CallError::other(format!("the connection broke: {error}"))
     }
 
     /// Puts `context` before the text, and keeps the kind.

@@ -191,7 +191,8 @@ fn advice(key: &str) -> Option<String> {
     let max_typos = (name.len() / 3).min(3);
     let near = spellings.filter_map(|(spelling, file_key)| {
         let before_name = spelling.strip_suffix(name).unwrap_or_default();
-        let is_longer_form = spelling.starts_with(section) && before_name.ends_with(['-', '/']);
+        let is_longer_form = spelling == name
+            || (spelling.starts_with(section) && before_name.ends_with(['-', '/']));
         if !is_longer_form && key.len().abs_diff(spelling.len()) > max_typos {
             return None;
         }

@@ -126,6 +126,10 @@ fn every_unused_key_causes_a_warning() {
             "is cert-file, below peer-transport-security",
         ),
         (
+            "peer-transport-security: {peer-cert-file: a}",
+            "is cert-file, below peer-transport-security",
+        ),
+        (
             "client-transport-securty: {cert-file: a}",
             "the nearest known key is client-transport-security",
         ),
