@@ -114,7 +114,7 @@ count() {
 }
 has_counted_beyond() { (($(count) > $1 + 10)); }
 # Each key is named after its candidate's lease. It is missing for a moment between two calls of Campaign.
-candidates() { "$ETCDCTL" --endpoints 127.0.0.1:22379 get --prefix scheduler/leader/ --keys-only | xargs; }
+candidates() { "$ETCDCTL" --endpoints 127.0.0.1:22379 get --prefix demo/leader/ --keys-only | xargs; }
 has_three_candidates() { first_candidates=$(candidates) && (($(wc -w <<<"$first_candidates") == 3)); }
 has_same_candidates() { [[ $(candidates) == "$first_candidates" ]]; }
 
