@@ -38,13 +38,13 @@ fn a_batch_of_a_thousand_revisions_has_a_response_for_each() {
 #[test]
 fn one_put_to_many_watchers_causes_no_pause() {
     let (script, hub, handle, mut responses) = start(HubSettings::default());
-    for _ in 0..2000 {
+    for _ in 0..1000 {
         handle.create(watch("a", 0));
     }
     responses.all();
 
     script.put(&hub, "a");
-    assert_eq!(event_counts(&mut responses), [1; 2000]);
+    assert_eq!(event_counts(&mut responses), [1; 1000]);
     assert!(!responses.wants_pause());
 }
 

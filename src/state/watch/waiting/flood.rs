@@ -73,7 +73,7 @@ impl Flood {
     /// Returns whether it should pause.
     pub(super) fn pauses_after(&mut self, sent: usize, joined: usize) -> bool {
         if !self.is_on() {
-            self.pauses_left = 0;
+            self.pauses_left = TRIED_PAUSES;
             return false;
         }
 
