@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use stele::proto::client::etcdserverpb::watch_request::RequestUnion::CreateRequest;
-use stele::proto::client::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest};
+use stele::proto::client::etcdserverpb::{
+    LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, RangeRequest,
+};
 use stele::proto::client::etcdserverpb::{StatusRequest, WatchCreateRequest, WatchRequest};
 use stele::proto::client::v3electionpb::CampaignRequest;
 use stele::proto::client::v3electionpb::election_client::ElectionClient;
@@ -179,18 +181,32 @@ async fn the_fault_no_leader_ends_a_waiting_lock_or_campaign_and_leaves_its_key(
 
 /// The caller does not know the lease that the server has granted, so it could not take the key over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiting_call_without_a_lease_leaves_no_key() {
-    let server = Server::start(Settings::new(Program::Stele).argument("--stele-faults")).await;
-    contend(server.channel(), 0).await.unwrap();
-    let call = tokio::spawn(contend(server.channel(), 0));
+async fn a_waiting_call_without_a_lease_leaves_no_key_after_a_long_cut() {
+    let settings = Settings::new(Program::Stele).behind_proxy();
+    let cluster = Cluster::start(&[Program::Stele; 3], settings).await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    let (member, other) = (&cluster.servers[follower], &cluster.servers[leader]);
+    other
+        .client()
+        .must(LeaseGrantRequest { id: 2, ttl: 3600 })
+        .await;
+    contend(other.channel(), 2).await.unwrap();
+    let call = tokio::spawn(contend(member.channel(), 0));
     let wait = Wait::until("the key is in the queue");
-    while places(&server).await.len() < 2 {
+    while places(member).await.len() < 2 {
         wait.again("one key").await;
     }
 
-    stele(&server.url(), "fault add no-leader --duration 1h").unwrap();
+    cluster.set_links(follower, Mode::Cut, Mode::Cut);
     assert_eq!(call.await.unwrap().unwrap_err().code(), Code::Unavailable);
-    stele(&server.url(), "fault clear").unwrap();
-    server.client().put("later", "than the removal").await;
-    assert_eq!(places(&server).await.len(), 1);
+    // A removal that the member had proposed at once would time out before this write does.
+    stele(&member.url(), "put probe value --command-timeout 30s").unwrap_err();
+    cluster.set_links(follower, Mode::Pass, Mode::Pass);
+    let wait = Wait::until("the key is gone");
+    while places(other).await.len() > 1 {
+        wait.again("two keys").await;
+    }
+    let leases = other.client().must(LeaseLeasesRequest {}).await.leases;
+    assert_eq!(leases.len(), 2, "the key has stayed until its lease ended");
 }

@@ -102,6 +102,15 @@ struct Removal {
 }
 
 impl Removal {
+    /// A late removal is safe only for a key that no other call can take over.
+    async fn run_after_outage(self) {
+        let consensus = &self.consensus;
+        consensus
+            .wait_for_serving_state(|state| !state.is_cut_off)
+            .await;
+        self.run().await;
+    }
+
     /// Uses the member's own identity, because the caller's token may have expired.
     async fn run(self) {
         if let Err(error) = self.consensus.propose(Origin::Member, self.txn).await {
@@ -230,10 +239,12 @@ impl Contenders {
             waited = self.wait(caller, name, contender) => waited,
             () = self.shutdown.cancelled() => Err(status::STOPPED.into()),
             refusal = leader_lost(&self.consensus, &self.faults), if caller.requires_leader => {
-                if contender.is_repeatable {
-                    contender.removal = None;
+                if let Some(removal) = contender.removal.take()
+                    && !contender.is_repeatable
+                {
+                    let removing = removal.run_after_outage();
+                    tasks::spawn(self.shutdown.clone().run_until_cancelled_owned(removing));
                 }
-                // Otherwise the removal runs at the drop, because it must wait for a leader.
                 return Err(refusal.into());
             }
         };
