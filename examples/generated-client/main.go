@@ -48,7 +48,7 @@ func main() {
 
 // chooseWorker passes the token on, so that a worker can refuse the orders of a former leader.
 func chooseWorker(job *mvccpb.KeyValue, token int64) []byte {
-	return fmt.Appendf(nil, "worker-%d, token %d", job.CreateRevision%3, token)
+	return fmt.Appendf(nil, "worker-%d, token %d", job.ModRevision%3, token)
 }
 
 // runJob submits a job, and waits for its assignment.

@@ -45,7 +45,7 @@ async def main() -> None:
 
 def choose_worker(job: KeyValue, token: int) -> bytes:
     """Passes the token on, so that a worker can refuse the orders of a former leader."""
-    return b"worker-%d, token %d" % (job.create_revision % 3, token)
+    return b"worker-%d, token %d" % (job.mod_revision % 3, token)
 
 
 async def run_jobs(client: Client, name: bytes, duration: int) -> None:

@@ -26,7 +26,7 @@ process.exit(0);
 
 /** Passes the token on, so that a worker can refuse the orders of a former leader. */
 function chooseWorker(job: KeyValue, token: bigint): Buffer {
-  return Buffer.from(`worker-${job.createRevision % 3n}, token ${token}`);
+  return Buffer.from(`worker-${job.modRevision % 3n}, token ${token}`);
 }
 
 async function runJobs(): Promise<void> {

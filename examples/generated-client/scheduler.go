@@ -36,6 +36,9 @@ import (
 // Longer than an election among the members.
 const callTimeout = 3 * time.Second
 
+// A long list would not arrive within one deadline.
+const pageKeys = 100
+
 var (
 	// Calls go in turn to the members that serve, and wait while none does.
 	serviceConfig = `{
@@ -139,8 +142,10 @@ func (s *Scheduler) lead(ctx context.Context, lease *pb.LeaseGrantResponse) erro
 func (s *Scheduler) assign(ctx context.Context, leader *v3electionpb.LeaderKey, job *mvccpb.KeyValue) error {
 	assigned := s.Name + "/assigned/" + strings.TrimPrefix(string(job.Key), s.Name+"/queue/")
 	put := &pb.PutRequest{Key: []byte(assigned), Value: s.Decide(job, leader.Rev)}
+	// If the job has been edited, the edit has its own event.
+	unchanged := &pb.Compare_ModRevision{ModRevision: job.ModRevision}
 	move := &pb.TxnRequest{
-		Compare: []*pb.Compare{createdAt(job.Key, job.CreateRevision)},
+		Compare: []*pb.Compare{{Key: job.Key, Target: pb.Compare_MOD, TargetUnion: unchanged}},
 		Success: []*pb.RequestOp{
 			{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: job.Key}}},
 			{Request: &pb.RequestOp_RequestPut{RequestPut: put}},
@@ -211,21 +216,38 @@ func Connect(endpoints, user, password string) (*Client, error) {
 func (c *Client) follow(ctx context.Context, folder string, handle func(*mvccpb.KeyValue) error) error {
 	key, end := []byte(folder+"/"), []byte(folder+"0") // "0" is the byte after "/".
 	for {
-		list, err := call(ctx, c, c.kv.Range, &pb.RangeRequest{Key: key, RangeEnd: end}, callTimeout)
+		revision, err := c.listKeys(ctx, key, end, handle)
 		if err != nil {
 			return err
 		}
-		for _, kv := range list.Kvs {
-			if err := handle(kv); err != nil {
-				return err
-			}
-		}
 
-		create := &pb.WatchCreateRequest{Key: key, RangeEnd: end, StartRevision: list.Header.Revision + 1}
+		create := &pb.WatchCreateRequest{Key: key, RangeEnd: end, StartRevision: revision + 1}
 		if err := c.retry(ctx, "Watch", func(ctx context.Context) error { return c.watch(ctx, create, handle) }); err != nil {
 			return err
 		}
 		log.Print("listing again after a compaction")
+	}
+}
+
+// listKeys returns the revision of the first page, so a watch from there misses no change.
+func (c *Client) listKeys(ctx context.Context, key, end []byte, handle func(*mvccpb.KeyValue) error) (revision int64, err error) {
+	for {
+		page, err := call(ctx, c, c.kv.Range, &pb.RangeRequest{Key: key, RangeEnd: end, Limit: pageKeys}, callTimeout)
+		if err != nil {
+			return 0, err
+		}
+		if revision == 0 {
+			revision = page.Header.Revision
+		}
+		for _, kv := range page.Kvs {
+			if err := handle(kv); err != nil {
+				return 0, err
+			}
+			key = slices.Concat(kv.Key, []byte{0})
+		}
+		if !page.More {
+			return revision, nil
+		}
 	}
 }
 

@@ -25,6 +25,8 @@ from v3electionpb.v3election_pb2_grpc import ElectionStub
 
 # Longer than an election among the members.
 CALL_SECONDS = 3
+# A long list would not arrive within one deadline.
+PAGE_KEYS = 100
 # Calls go in turn to the members that serve, and wait while none does.
 SERVICE_CONFIG = """{
     "loadBalancingConfig": [{"round_robin": {}}],
@@ -116,8 +118,10 @@ class Scheduler:
     async def assign(self, leader: LeaderKey, job: KeyValue) -> None:
         """Is safe to repeat, because the first attempt that succeeds takes the job from the queue."""
         assigned = self.name + b"/assigned/" + job.key.removeprefix(self.name + b"/queue/")
+        # If the job has been edited, the edit has its own event.
+        unchanged = pb.Compare(key=job.key, target=pb.Compare.MOD, mod_revision=job.mod_revision)
         move = pb.TxnRequest(
-            compare=[created_at(job.key, job.create_revision)],
+            compare=[unchanged],
             success=[
                 pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=job.key)),
                 pb.RequestOp(request_put=pb.PutRequest(key=assigned, value=self.decide(job, leader.rev))),
@@ -153,8 +157,7 @@ class Client:
         target = endpoints.replace("http://", "")
         if "," in target:
             # gRPC takes only IP addresses in a list, and would send the whole list as the server's name.
-            members = [address.rsplit(":", 1) for address in target.split(",")]
-            target = "ipv4:" + ",".join(f"{socket.gethostbyname(host)}:{port}" for host, port in members)
+            target = "ipv4:" + ",".join(resolve(target.split(",")))
             options.append(("grpc.default_authority", "stele"))
 
         self.channel = grpc.aio.insecure_channel(target, options)  # For TLS, use secure_channel.
@@ -170,13 +173,22 @@ class Client:
         """Passes each key below folder/ to `handle`, and then each key that is put. A key may come twice."""
         key, end = folder + b"/", folder + b"0"  # "0" is the byte after "/".
         while True:
-            listed = await self.call(self.kv.Range, pb.RangeRequest(key=key, range_end=end))
-            for kv in listed.kvs:
-                await handle(kv)
-
-            create = pb.WatchCreateRequest(key=key, range_end=end, start_revision=listed.header.revision + 1)
+            revision = await self.list_keys(key, end, handle)
+            create = pb.WatchCreateRequest(key=key, range_end=end, start_revision=revision + 1)
             await self.retry("Watch", partial(self.watch, create, handle))
             log.info("listing again after a compaction")
+
+    async def list_keys(self, key: bytes, end: bytes, handle: Handle) -> int:
+        """Returns the revision of the first page, so a watch from there misses no change."""
+        revision = 0
+        while True:
+            page = await self.call(self.kv.Range, pb.RangeRequest(key=key, range_end=end, limit=PAGE_KEYS))
+            revision = revision or page.header.revision
+            for kv in page.kvs:
+                await handle(kv)
+            if not page.more:
+                return revision
+            key = page.kvs[-1].key + b"\0"
 
     async def watch(self, create: pb.WatchCreateRequest, handle: Handle, metadata: Metadata) -> None:
         """Advances create.start_revision, so that the next attempt resumes. Returns after a compaction."""
@@ -228,6 +240,20 @@ class Client:
                 self.token = (await self.auth.Authenticate(self.login, metadata=metadata, timeout=CALL_SECONDS)).token
             metadata.add("token", self.token)
         return metadata
+
+
+def resolve(members: list[str]) -> list[str]:
+    """Looks the names up only once, so prefer one name for all members if their addresses can change."""
+    addresses = []
+    for member in members:
+        host, port = member.rsplit(":", 1)
+        try:
+            addresses.append(f"{socket.gethostbyname(host)}:{port}")
+        except OSError as error:
+            log.warning("leaving out %s: %s", member, error)
+    if not addresses:
+        raise OSError(f"none of {members} has an address")
+    return addresses
 
 
 def failure(code: Code, text: str) -> AioRpcError:

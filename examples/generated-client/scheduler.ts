@@ -13,12 +13,15 @@ import { ElectionDefinition, type LeaderKey } from "./v3electionpb/v3election.js
 // Longer than an election among the members.
 const CALL_MS = 3_000;
 const PAUSE_MS = 200;
+// A long list would not arrive within one deadline.
+const PAGE_KEYS = 100n;
 
 const NEEDS_LOGIN = /invalid auth token|user name is empty|revision of auth store is old/;
 const REFUSED = /permission denied|authentication failed/;
 const TEMPORARY = [Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.CANCELLED, Status.INTERNAL, Status.UNKNOWN];
 
 type Attempt<T> = (member: Member, options: CallOptions) => Promise<T>;
+type Handle = (kv: KeyValue) => Promise<void>;
 
 /** This copy must stop leading, and campaign with a new lease. */
 class TermOver extends Error {}
@@ -104,7 +107,8 @@ export class Scheduler {
     const id = job.key.subarray(Buffer.byteLength(`${this.name}/queue/`));
     const assigned = Buffer.concat([Buffer.from(`${this.name}/assigned/`), id]);
     const move = {
-      compare: [createdAt(job.key, job.createRevision)],
+      // If the job has been edited, the edit has its own event.
+      compare: [{ key: job.key, target: pb.Compare_CompareTarget.MOD, modRevision: job.modRevision }],
       success: [
         { requestDeleteRange: { key: job.key } },
         { requestPut: { key: assigned, value: this.decide(job, leader.rev) } },
@@ -138,14 +142,11 @@ export class Client {
   }
 
   /** Passes each key below folder/ to `handle`, and then each key that is put. A key may come twice. */
-  async follow(signal: AbortSignal, folder: string, handle: (kv: KeyValue) => Promise<void>): Promise<never> {
+  async follow(signal: AbortSignal, folder: string, handle: Handle): Promise<never> {
     const keys = { key: Buffer.from(`${folder}/`), rangeEnd: Buffer.from(`${folder}0`) }; // "0" is the byte after "/".
     for (;;) {
-      const list = await this.call("Range", signal, ({ kv }, options) => kv.range(keys, options));
-      for (const kv of list.kvs) await handle(kv);
-
       // Each attempt resumes after the last event.
-      let startRevision = (list.header?.revision ?? 0n) + 1n;
+      let startRevision = (await this.listKeys(signal, keys.key, keys.rangeEnd, handle)) + 1n;
       await this.retry("Watch", signal, async ({ watches }, options) => {
         for await (const response of watches.watch(only({ createRequest: { ...keys, startRevision } }), options)) {
           if (response.compactRevision !== 0n) return;
@@ -161,6 +162,21 @@ export class Client {
         throw new ClientError("Watch", Status.UNAVAILABLE, "the stream has ended");
       });
       console.error("listing again after a compaction");
+    }
+  }
+
+  /** Returns the revision of the first page, so a watch from there misses no change. */
+  private async listKeys(signal: AbortSignal, key: Buffer, rangeEnd: Buffer, handle: Handle): Promise<bigint> {
+    const request = { key, rangeEnd, limit: PAGE_KEYS };
+    let revision = 0n;
+    for (;;) {
+      const page = await this.call("Range", signal, ({ kv }, options) => kv.range(request, options));
+      revision ||= page.header?.revision ?? 0n;
+      for (const kv of page.kvs) {
+        await handle(kv);
+        request.key = Buffer.concat([kv.key, Buffer.of(0)]);
+      }
+      if (!page.more) return revision;
     }
   }
 

@@ -24,7 +24,14 @@ class Plant:
 
 PLANTS = {
     "no-fence": Plant("created_at(leader.key, leader.rev)", "", scenarios.deposed_leader, "a former leader"),
-    "no-compare": Plant("created_at(job.key, job.create_revision)", "", scenarios.lost_replies, "assigned twice"),
+    "no-compare": Plant("compare=[unchanged]", "compare=[]", scenarios.lost_replies, "assigned twice"),
+    "old-version": Plant(
+        "MOD, mod_revision=job.mod_revision",
+        "CREATE, create_revision=job.create_revision",
+        scenarios.edited_job,
+        "lost the edit",
+    ),
+    "first-page": Plant("if not page.more:", "if True:", scenarios.outage, "not assigned"),
     "first-event": Plant("in response.events:", "in response.events[:1]:", scenarios.expired_token, "not assigned"),
     "no-new-list": Plant(
         "compact_revision:\n",

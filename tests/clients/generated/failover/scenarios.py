@@ -15,6 +15,7 @@ SHORT_TTL_SECONDS = 4
 # The manual's TTL. A fault that lasts longer ends each lease whose renewals do not move.
 TTL_SECONDS = 30
 BEYOND_TTL_SECONDS = 33
+BEYOND_ONE_PAGE = 110
 
 
 def failing_calls(members: Members) -> None:
@@ -51,6 +52,7 @@ def run_calls(members: Cluster, commands: Commands) -> None:
         "an expired token": expired_token,
         "a compaction during an outage": outage,
         "a deposed leader": deposed_leader,
+        "a job that is edited in the queue": edited_job,
     }
     injected: dict[str, Scenario] = {"lost replies": lost_replies, "errors with the code Unknown": unknown_errors}
     run(members, commands, LONG_TTL_SECONDS, scenarios | if_possible(members, injected))
@@ -102,7 +104,7 @@ def outage(schedulers: Schedulers) -> None:
         with kill(members, 0), kill(members, 1), kill(members, 2):
             pass
         # The second batch lets the compaction pass the first.
-        schedulers.submit()
+        schedulers.submit(BEYOND_ONE_PAGE)
         schedulers.submit()
         members.wait_for_voters()
         members.ask([0], "compact", str(schedulers.store.read("none").header.revision))
@@ -129,6 +131,26 @@ def deposed_leader(schedulers: Schedulers) -> None:
 
     schedulers.wait(have_stepped_down)
     schedulers.thaw(standbys)
+
+
+def edited_job(schedulers: Schedulers) -> None:
+    """The leader gets the first version only after the edit. The demo chooses the worker by a job's revision."""
+    store = schedulers.store
+    workers = {}
+    schedulers.freeze(schedulers.copies)
+    for ledger in schedulers.ledgers.values():
+        ledger.submit(1)
+        job = ledger.submitted[-1]
+        store.create([f"{ledger.name}/queue/{job}"], unless_exists=f"receipts/edit-{job}")
+        (edited,) = store.read(f"{ledger.name}/queue").kvs
+        workers[ledger.name, job] = f"worker-{edited.mod_revision % 3}"
+    schedulers.thaw(schedulers.copies)
+    schedulers.audit()
+
+    for (name, job), worker in workers.items():
+        (assigned,) = [kv for kv in store.read(f"{name}/assigned").kvs if kv.key.decode().endswith(job)]
+        if not assigned.value.decode().startswith(worker):
+            raise Failure(f"{name} has lost the edit of a job")
 
 
 def lost_replies(schedulers: Schedulers) -> None:
