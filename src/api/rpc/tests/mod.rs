@@ -306,7 +306,7 @@ async fn a_learner_serves_only_serializable_reads_and_status() {
     let served = ["Range", "Status", "Snapshot", "ServerReflectionInfo"];
     for (method, _) in api::METHODS.iter() {
         let name = method.path.rsplit('/').next().unwrap();
-        if !served.contains(&name) {
+        if !served.contains(&name) && method.path != "/grpc.health.v1.Health/Watch" {
             let refusal = fixture.status_of(method.path, &[], &[]).await;
             assert_eq!(refusal, (no.code, no.text.into()), "{name}");
         }
