@@ -229,10 +229,11 @@ func (c *Client) follow(ctx context.Context, folder string, handle func(*mvccpb.
 	}
 }
 
-// listKeys returns the revision of the first page, so a watch from there misses no change.
+// listKeys returns the revision of the first page. Keys that are newer are left to a watch, so the list ends.
 func (c *Client) listKeys(ctx context.Context, key, end []byte, handle func(*mvccpb.KeyValue) error) (revision int64, err error) {
 	for {
-		page, err := call(ctx, c, c.kv.Range, &pb.RangeRequest{Key: key, RangeEnd: end, Limit: pageKeys}, callTimeout)
+		request := &pb.RangeRequest{Key: key, RangeEnd: end, Limit: pageKeys, MaxModRevision: revision}
+		page, err := call(ctx, c, c.kv.Range, request, callTimeout)
 		if err != nil {
 			return 0, err
 		}

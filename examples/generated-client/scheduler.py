@@ -179,10 +179,11 @@ class Client:
             log.info("listing again after a compaction")
 
     async def list_keys(self, key: bytes, end: bytes, handle: Handle) -> int:
-        """Returns the revision of the first page, so a watch from there misses no change."""
+        """Returns the revision of the first page. Keys that are newer are left to a watch, so the list ends."""
         revision = 0
         while True:
-            page = await self.call(self.kv.Range, pb.RangeRequest(key=key, range_end=end, limit=PAGE_KEYS))
+            request = pb.RangeRequest(key=key, range_end=end, limit=PAGE_KEYS, max_mod_revision=revision)
+            page = await self.call(self.kv.Range, request)
             revision = revision or page.header.revision
             for kv in page.kvs:
                 await handle(kv)

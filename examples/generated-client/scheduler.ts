@@ -165,18 +165,17 @@ export class Client {
     }
   }
 
-  /** Returns the revision of the first page, so a watch from there misses no change. */
+  /** Returns the revision of the first page. Keys that are newer are left to a watch, so the list ends. */
   private async listKeys(signal: AbortSignal, key: Buffer, rangeEnd: Buffer, handle: Handle): Promise<bigint> {
-    const request = { key, rangeEnd, limit: PAGE_KEYS };
-    let revision = 0n;
+    const request = { key, rangeEnd, limit: PAGE_KEYS, maxModRevision: 0n };
     for (;;) {
       const page = await this.call("Range", signal, ({ kv }, options) => kv.range(request, options));
-      revision ||= page.header?.revision ?? 0n;
+      request.maxModRevision ||= page.header?.revision ?? 0n;
       for (const kv of page.kvs) {
         await handle(kv);
         request.key = Buffer.concat([kv.key, Buffer.of(0)]);
       }
-      if (!page.more) return revision;
+      if (!page.more) return request.maxModRevision;
     }
   }
 
