@@ -11,9 +11,10 @@
 //! has written it last**: only that call wins with a key that has had to wait, and only that call
 //! removes it.
 //!
-//! etcd's clients take over a key without writing it, so no compare can tell whether the key is in
-//! use again. **The removal is therefore tried only once**, as in etcd. A repetition would be unsafe
-//! even while an older key exists: Go's `Election.Campaign` wins without checking its own key.
+//! etcd's clients take over a key without writing it, so no compare can tell whether the key is in use
+//! again. **The removal is therefore tried only once**, as in etcd, if the caller has named the lease.
+//! A repetition would be unsafe even while an older key exists: Go's `Election.Campaign` wins without
+//! checking its own key.
 //!
 //! **A call that ends because of `hasleader` leaves its key**, so that the caller keeps its place when
 //! it calls again on another member. That needs the same lease, so the caller must have named one.
@@ -21,7 +22,7 @@
 //! If a waiting caller's key is deleted or its lease expires, that caller never wins.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -37,7 +38,7 @@ use crate::api::rpc::faults::Faults;
 use crate::api::rpc::leader_loss::leader_lost;
 use crate::api::rpc::services::WriteSource;
 use crate::api::rpc::status::{self, Refusal};
-use crate::cluster::consensus::Consensus;
+use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::limits::tasks;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -90,7 +91,11 @@ impl Drop for Contender {
         if let Some(removal) = self.removal.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            tasks::spawn_on(&runtime, removal.run());
+            if self.is_repeatable {
+                tasks::spawn_on(&runtime, removal.run());
+            } else {
+                tasks::spawn_on(&runtime, removal.run_repeatedly());
+            }
         }
     }
 }
@@ -102,13 +107,21 @@ struct Removal {
 }
 
 impl Removal {
-    /// A late removal is safe only for a key that no other call can take over.
-    async fn run_after_outage(self) {
-        let consensus = &self.consensus;
-        consensus
-            .wait_for_serving_state(|state| !state.is_cut_off)
-            .await;
-        self.run().await;
+    /// Outlasts a cut, for as long as a lease that we have granted can. A late removal is safe only
+    /// for a key that no other call can take over.
+    async fn run_repeatedly(self) {
+        let lease_end = Instant::now() + Duration::from_secs(LEASE_SECONDS.unsigned_abs());
+        while Instant::now() < lease_end {
+            match self
+                .consensus
+                .propose(Origin::Member, self.txn.clone())
+                .await
+            {
+                Ok(_) | Err(ProposeError::Stopped) => return,
+                Err(error) => tracing::debug!(%error, "cannot remove a contender's key yet"),
+            }
+            tokio::time::sleep(RETRY).await;
+        }
     }
 
     /// Uses the member's own identity, because the caller's token may have expired.
@@ -239,11 +252,8 @@ impl Contenders {
             waited = self.wait(caller, name, contender) => waited,
             () = self.shutdown.cancelled() => Err(status::STOPPED.into()),
             refusal = leader_lost(&self.consensus, &self.faults), if caller.requires_leader => {
-                if let Some(removal) = contender.removal.take()
-                    && !contender.is_repeatable
-                {
-                    let removing = removal.run_after_outage();
-                    tasks::spawn(self.shutdown.clone().run_until_cancelled_owned(removing));
+                if contender.is_repeatable {
+                    contender.removal = None;
                 }
                 return Err(refusal.into());
             }
@@ -468,7 +478,6 @@ fn decode(record: Bytes) -> Result<KeyValue> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::consensus::ProposeError;
 
     /// Covers LCK-5.
     #[test]
