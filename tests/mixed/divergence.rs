@@ -120,7 +120,7 @@ async fn calls_agree_beside_etcd_and_find_a_different_key() {
     cluster.wait_until_serving(LEARNER).await;
     enable_auth(&cluster.root(0).await).await;
     let (code, text) = check(&cluster);
-    assert!(code == Some(1) && text.contains("\nkey a\n"), "{text}");
+    assert!(code == Some(1) && text.contains("\nkey \"a\"\n"), "{text}");
 
     // For the compacted revision itself, etcd would answer with an earlier hash (MNT-23).
     let root = cluster.root(0).await;
