@@ -193,20 +193,22 @@ async fn a_waiting_call_without_a_lease_leaves_no_key_after_a_long_cut() {
         .await;
     contend(other.channel(), 2).await.unwrap();
     let call = tokio::spawn(contend(member.channel(), 0));
-    let wait = Wait::until("the key is in the queue");
-    while places(member).await.len() < 2 {
-        wait.again("one key").await;
+    let cancelled = tokio::spawn(contend(member.channel(), 0));
+    let wait = Wait::until("the keys are in the queue");
+    while places(member).await.len() < 3 {
+        wait.again("fewer keys").await;
     }
 
     cluster.set_links(follower, Mode::Cut, Mode::Cut);
+    cancelled.abort();
     assert_eq!(call.await.unwrap().unwrap_err().code(), Code::Unavailable);
     // A removal that the member had proposed at once would time out before this write does.
     stele(&member.url(), "put probe value --command-timeout 30s").unwrap_err();
     cluster.set_links(follower, Mode::Pass, Mode::Pass);
     let wait = Wait::until("the key is gone");
     while places(other).await.len() > 1 {
-        wait.again("two keys").await;
+        wait.again("more keys").await;
     }
     let leases = other.client().must(LeaseLeasesRequest {}).await.leases;
-    assert_eq!(leases.len(), 2, "the key has stayed until its lease ended");
+    assert_eq!(leases.len(), 3, "a key has stayed until its lease ended");
 }

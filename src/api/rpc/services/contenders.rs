@@ -117,7 +117,7 @@ impl Removal {
                 .propose(Origin::Member, self.txn.clone())
                 .await
             {
-                Ok(_) | Err(ProposeError::Stopped) => return,
+                Ok(_) | Err(ProposeError::Rejected(_) | ProposeError::Stopped) => return,
                 Err(error) => tracing::debug!(%error, "cannot remove a contender's key yet"),
             }
             tokio::time::sleep(RETRY).await;
