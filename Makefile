@@ -24,8 +24,8 @@ clients := etcdctl grpcurl tours pages cluster status alerts containers go go35 
 # Cargo, with the RocksDB that `make prerequisites` has built.
 cargo := scripts/cargo.sh
 cargo_flags := --profile quick --locked
-# Lets the crash tests stop the process at named points, and all tests use `stele::internals`.
-test_features := --features failpoints,internals
+# Lets the crash tests stop the process at named points.
+test_features := --features failpoints
 # Optimising stele and its tests costs more build time than it saves in a test run. Dependencies are
 # always optimised. Use OPT_LEVEL=2 for long runs.
 OPT_LEVEL ?= 0

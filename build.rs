@@ -35,7 +35,7 @@ const PRIVATE: &str = "stele/command.proto";
 const PEER: &str = "stele/peer.proto";
 
 /// The private services of the web console.
-const CONSOLE: [&str; 2] = ["stele/console.proto", "stele/damage.proto"];
+const CONSOLE: [&str; 1] = ["stele/console.proto"];
 
 /// The service for faults, which reflection shows only if the server has it.
 const FAULTS: &str = "stele/faults.proto";
@@ -113,6 +113,7 @@ fn splice(set: &mut FileDescriptorSet) -> Result<(), Box<dyn Error>> {
 
 #[derive(Clone, Copy, PartialEq)]
 enum Side {
+    /// Only messages, because the table in `src/proto/methods.rs` dispatches the calls.
     Server,
     Client,
     /// Generates a client and a server. Both reuse etcd's message types from `server/`.
@@ -122,7 +123,7 @@ enum Side {
 fn generate(set: FileDescriptorSet, dir: &Path, side: Side) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(dir)?;
     let mut builder = tonic_prost_build::configure()
-        .build_server(side != Side::Client)
+        .build_server(side == Side::Both)
         .build_client(side != Side::Server)
         .build_transport(side == Side::Client)
         .bytes(".")

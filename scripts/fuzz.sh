@@ -35,7 +35,7 @@ libfuzzer_seed=$(((10#$seed & 0x3fffffff) + 1))
 if [[ -z ${STELE_FUZZ_BINARY:-} ]]; then
     # The profile and `failpoints` are those of the tests, so their compiled dependencies are reused.
     RUSTC_WORKSPACE_WRAPPER=$PWD/tests/fuzz/instrument.sh scripts/cargo.sh build --profile quick --locked \
-        --features failpoints,internals-libfuzzer --example libfuzzer \
+        --features failpoints,libfuzzer --example libfuzzer \
         --config=profile.quick.package.stele.{opt-level=1,debug-assertions=true,overflow-checks=true} \
         --config=profile.quick.package.stele.{incremental=true,codegen-units=256}
 fi

@@ -1,7 +1,7 @@
-//! What the project's own tests need beyond the public API. Nothing here is promised.
+//! What the project's own tests and benchmarks use beyond the public API. Nothing here is promised.
 //!
-//! The module exists only with the feature `internals`. It has functions that forward to
-//! `pub(crate)` items, and re-exports of `pub` items from private modules.
+//! Each module lists items of the module with that name. The lint for dead code skips them, so list
+//! only what a test needs. The functions at the end spare the list some private types.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,41 +12,170 @@ use prost_reflect::MessageDescriptor;
 use tower::BoxError;
 
 use crate::api::web::gateway::{json, writer};
-use crate::cluster::consensus::stepped::{MemberParts, Stepped};
-use crate::cluster::consensus::{
-    self, Consensus, ConsensusSettings, ConsensusStartError, ProposalBatch,
-};
-use crate::formats::wal::{Entry, LogRemains, Losses, Wal, WalError, WalSettings};
-use crate::state::log_id::LogId;
+use crate::cluster::consensus::{Consensus, ProposalBatch};
+use crate::formats::wal::{Entry, LogRemains, WalError};
 use crate::state::machine::members::Identity;
-use crate::state::machine::{self, Machine};
 use crate::state::mvcc::Store;
 use crate::state::storage::{Engine, StorageError};
-use crate::state::watch::{Hub, HubSettings, StreamHandle};
+use crate::state::watch::{Hub, HubSettings};
 
-/// The server's hub without its thread. The caller runs [`Hub::catch_up`] instead.
+pub use crate::state::log_id::LogId;
+
+pub mod auth {
+    pub use crate::state::auth::{Access, AuthInfo, Denied, Permissions, ROOT, Tokens};
+
+    pub mod table {
+        pub use crate::state::auth::table::{
+            StoredUser, name_as_text, role, role_names, user, user_names,
+        };
+    }
+}
+
+pub mod bolt {
+    pub use crate::formats::bolt::{BoltReader, BoltWriter, Error, Layout};
+}
+
+pub mod chores {
+
+    pub mod expire_leases {
+        pub use crate::cluster::chores::expire_leases::counting_term;
+    }
+}
+
+pub mod cli {
+    pub use crate::cli::run;
+}
+
+pub mod config {
+    pub use crate::config::{Action, Config, read, without_effect};
+}
+
+pub mod consensus {
+    pub use crate::cluster::consensus::{
+        Consensus, ConsensusSettings, ConsensusStartError, Links, MemberParts, Peer, PeerInbox,
+        ProposeError, SnapshotInstaller, SnapshotSource, Transport, inbox, open_log,
+    };
+
+    pub mod replica {
+        pub use crate::cluster::consensus::replica::conf_state;
+    }
+
+    pub mod stepped {
+        pub use crate::cluster::consensus::stepped::Stepped;
+    }
+}
+
+pub mod entries {
+    pub use crate::formats::entries::{EntryDecoder, proposal_id};
+}
+
+pub mod h2 {
+    pub use crate::net::h2::{
+        ConnectionError, End, ErrorCode, Exchange, Head, HeaderDecoder, Limits, PREFACE,
+        RequestBudget, STALL_LIMIT, Service, Session, Stream, Violation, serve,
+    };
+}
+
+pub mod lease {
+    pub use crate::state::lease::{Lessor, Renewal};
+}
+
+pub mod machine {
+    pub use crate::state::machine::{
+        Body, Command, CommandError, Conf, Contents, Effects, LeaseChange, Machine, Published,
+        Request,
+    };
+
+    pub mod command {
+        pub use crate::state::machine::command::{
+            AuthChange, AuthChangeKind, Body, Header, LeaseCheckpoint, LeaseCheckpoints,
+            LeaseExpiry, Login, MemberChange, MemberChangeKind, Origin, Publish, Request,
+        };
+    }
+
+    pub mod members {
+        pub use crate::state::machine::members::{FIRST_ENTRY, Identity, Start};
+    }
+
+    pub mod version {
+        pub use crate::state::machine::version::Version;
+    }
+}
+
+pub mod metrics {
+    pub use crate::metrics::names;
+}
+
+pub mod mvcc {
+    pub use crate::state::mvcc::{
+        EventKind, FoundChange, ReadError, Reads, RevisionEvents, Store, prefix_range,
+    };
+}
+
+pub mod node {
+    pub use crate::node::SERVER_VERSION;
+}
+
+pub mod proto {
+    pub use crate::proto::{DESCRIPTORS, POOL};
+
+    pub mod authpb {
+        pub use crate::proto::authpb::*;
+    }
+
+    pub mod etcdserverpb {
+        pub use crate::proto::etcdserverpb::*;
+    }
+
+    pub mod mvccpb {
+        pub use crate::proto::mvccpb::*;
+    }
+
+    pub mod space {
+        pub use crate::proto::space::*;
+    }
+}
+
+pub mod rpc {
+    pub use crate::api::rpc::{
+        Authorizer, Caller, ReadRefusal, guarded_read, renew_as_leader, renew_in_order,
+    };
+}
+
+pub mod snapshot {
+    pub use crate::formats::snapshot::{SnapshotFile, hash_kv, load, quotas};
+}
+
+pub mod storage {
+    pub use crate::state::storage::{
+        Batch, Column, Engine, Settings, StorageError, WrongData, open_data_dir,
+    };
+
+    pub mod data_dir {
+        pub use crate::state::storage::data_dir::FORMAT_VERSION;
+    }
+
+    pub mod keys {
+        pub use crate::state::storage::keys::{REVISION, prefix_end};
+    }
+}
+
+pub mod wal {
+    pub use crate::formats::wal::{
+        Directory, Entry, HardState, LogContents, Losses, Metadata, SegmentFile, Wal, WalError,
+        WalReader, WalSettings, first_index, metadata,
+    };
+}
+
+pub mod watch {
+    pub use crate::state::watch::{
+        Body, CatchUpScheduler, CreateRequest, Hub, Responses, StreamHandle,
+    };
+}
+
+/// The server's hub without its thread. The caller runs `Hub::catch_up` instead.
 pub fn hub_without_thread(store: Store) -> Hub {
     Hub::without_thread(Arc::new(store), HubSettings::default())
-}
-
-/// Runs a round of eager progress, as a stream's task does.
-pub fn send_new_progress(stream: &StreamHandle) {
-    stream.send_new_progress();
-}
-
-/// Starts a member that applies entries before its own sync, as the server does.
-pub fn start_applying_early(
-    settings: &ConsensusSettings,
-    parts: MemberParts,
-    engine: &Engine,
-    configure: impl FnOnce(&mut raft::Config),
-) -> Result<(Consensus, Stepped), ConsensusStartError> {
-    Stepped::start_with(
-        settings,
-        parts,
-        Some(engine.flush_gate().clone()),
-        configure,
-    )
 }
 
 /// Whether a flush would wait for the raft log.
@@ -59,16 +188,6 @@ pub fn open_flush_gate(engine: &Engine) {
     engine.flush_gate().set_durable(u64::MAX);
 }
 
-/// Whether the apply queue has a snapshot. Installing it flushes the new store.
-pub fn is_installing(member: &Stepped) -> bool {
-    member.is_installing()
-}
-
-/// Reports that a peer's port refuses connections, as the transport does.
-pub fn peer_gone(inbox: &consensus::PeerInbox, id: u64) {
-    inbox.gone(id);
-}
-
 /// Polls a call, and withdraws its command if raft does not have it, as a detour does.
 pub fn send_away(consensus: &Consensus, now: Instant, poll: impl FnOnce()) {
     let mut batch = ProposalBatch::new(consensus.clone());
@@ -77,35 +196,9 @@ pub fn send_away(consensus: &Consensus, now: Instant, poll: impl FnOnce()) {
     batch.flush();
 }
 
-/// Like [`Wal::open`], but refuses a log with any sign of lost writes.
-pub fn open_wal_strictly(
-    settings: &WalSettings,
-    member_id: u64,
-    applied: u64,
-    history_entries: u64,
-) -> Result<Option<Wal>, WalError> {
-    Wal::open_checked(
-        settings,
-        member_id,
-        applied,
-        history_entries,
-        Losses::Refused,
-    )
-}
-
-/// Opens the log as a member with other voters does.
-pub fn open_log_strictly(
-    settings: &ConsensusSettings,
-    wal: &WalSettings,
-    machine: &Machine,
-    engine: &Engine,
-) -> Result<Arc<Wal>, ConsensusStartError> {
-    consensus::open_log_checked(settings, wal, machine, engine, 0, Losses::Refused)
-}
-
 /// Makes a peer's checkpoint the store of the member `identity`, as a repair does.
 pub fn adopt(copy: &Engine, identity: Identity) -> Result<(), StorageError> {
-    machine::adopt(copy, identity).map(drop)
+    crate::state::machine::adopt(copy, identity).map(drop)
 }
 
 /// Reads the entries that are left of a damaged log, as a salvage does.

@@ -1,7 +1,7 @@
 //! stele: a drop-in replacement for etcd, over RocksDB.
 //!
-//! The supported interfaces are the server's protocols, its command line and [`embed`]. The other
-//! public Rust items may change in any release.
+//! The supported interfaces are the server's protocols, its command line, [`embed`], and the generated
+//! clients in [`proto::client`] and [`proto::health`]. All other modules are private:
 //!
 //! ```text
 //! cli, config, node     the process: options, wiring, start and stop
@@ -15,34 +15,29 @@
 //! limits, logging, metrics, proto
 //! ```
 //!
-//! A layer imports only the layers below it. [`net`] serves [`api`] and [`cluster`], and knows no
-//! layer. To follow a request, read [`api`], [`cluster`] and [`state`] in this order.
-//! `ARCHITECTURE.md` is the tour.
+//! A layer imports only the layers below it. `net` serves `api` and `cluster`, and knows no layer. To
+//! follow a request, read `api`, `cluster` and `state` in this order. `ARCHITECTURE.md` is the tour.
 
-pub mod cli;
-pub mod config;
+mod cli;
+mod config;
 pub mod embed;
-pub mod node;
+mod node;
 
-pub mod api;
+mod api;
 mod archive;
-pub mod cluster;
-pub mod formats;
-pub mod state;
+mod cluster;
+mod formats;
+mod state;
 
-pub mod net;
+mod net;
 
 mod limits;
-pub mod logging;
-pub mod metrics;
+mod logging;
+mod metrics;
 pub mod proto;
 
-#[cfg(feature = "internals")]
-pub mod internals;
-
-mod released;
 #[doc(hidden)]
-pub use released::*;
+pub mod internals;
 
 #[cfg(test)]
 #[path = "../tests/support/fuzz.rs"]

@@ -1,5 +1,5 @@
 //! The entry point. Checks the CPU, sets up the allocator and the failpoints, then calls
-//! [`stele::cli`].
+//! the command line.
 
 use std::process::ExitCode;
 
@@ -46,5 +46,5 @@ fn main() -> ExitCode {
     #[cfg(feature = "failpoints")]
     let _failpoints = fail::FailScenario::setup();
 
-    stele::cli::run()
+    stele::internals::cli::run()
 }

@@ -14,7 +14,7 @@ type Rows = BTreeSet<String>;
 
 #[test]
 fn descriptors_are_those_of_etcd() {
-    let set = FileDescriptorSet::decode(stele::proto::DESCRIPTORS).unwrap();
+    let set = FileDescriptorSet::decode(stele::internals::proto::DESCRIPTORS).unwrap();
     let mut compiled = Rows::new();
     let is_etcds = |file: &&FileDescriptorProto| !file.package().starts_with("stele.");
     for file in set.file.iter().filter(is_etcds) {

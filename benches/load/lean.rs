@@ -9,7 +9,7 @@ use std::io;
 use bytes::{Buf as _, Bytes};
 use foldhash::HashMap;
 use prost::Message;
-use stele::net::h2::{Head, HeaderDecoder};
+use stele::internals::h2::{Head, HeaderDecoder};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};

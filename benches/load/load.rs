@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use stele::proto::etcdserverpb::request_op::Request as Operation;
-use stele::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use stele::internals::proto::etcdserverpb::request_op::Request as Operation;
+use stele::internals::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use tokio::task::JoinSet;
 
 use crate::keys::random_value;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::Serialize;
-use stele::proto::etcdserverpb::RangeRequest;
+use stele::internals::proto::etcdserverpb::RangeRequest;
 
 use crate::keys::KeySpace;
 use crate::lean::LeanClient;

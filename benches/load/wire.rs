@@ -5,15 +5,15 @@
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use prost::Message;
-use stele::proto::etcdserverpb::watch_request::RequestUnion;
-use stele::proto::etcdserverpb::{
+use stele::internals::proto::etcdserverpb::watch_request::RequestUnion;
+use stele::internals::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RangeStreamResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
     TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use stele::proto::mvccpb::{Event, KeyValue};
-use stele::proto::space::{UsageRequest, UsageResponse};
+use stele::internals::proto::mvccpb::{Event, KeyValue};
+use stele::internals::proto::space::{UsageRequest, UsageResponse};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::client::Grpc;

@@ -15,7 +15,7 @@
 //! `rpc` and `web` report the likely errors in valid requests to `mistakes`.
 
 pub(crate) mod mistakes;
-pub mod rpc;
-pub mod traces;
+pub(crate) mod rpc;
+pub(crate) mod traces;
 pub(crate) mod undo;
-pub mod web;
+pub(crate) mod web;

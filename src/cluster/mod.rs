@@ -12,8 +12,8 @@
 //!                             └──> the raft log (`formats::wal`), then the machine
 //! ```
 
-pub mod chores;
-pub mod consensus;
-pub mod peers;
-pub mod space;
+pub(crate) mod chores;
+pub(crate) mod consensus;
+pub(crate) mod peers;
+pub(crate) mod space;
 pub(crate) mod turns;

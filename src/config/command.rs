@@ -9,7 +9,7 @@ use super::help::description;
 use super::value::FlagKind;
 
 /// `stele [flags]`, with the options that the help text shows.
-pub fn command() -> Command {
+pub(crate) fn command() -> Command {
     let mut command = Command::new("stele")
         .about("A drop-in replacement for etcd, over RocksDB")
         .version(env!("CARGO_PKG_VERSION"))

@@ -14,10 +14,11 @@ const WIDTH: usize = 110;
 const NO_EFFECT: &str = "[no effect]";
 
 /// The hint printed after an invalid command line.
-pub const USAGE: &str = "Usage: stele [serve] [flags]\n\nAll flags and commands: stele --help\n";
+pub(crate) const USAGE: &str =
+    "Usage: stele [serve] [flags]\n\nAll flags and commands: stele --help\n";
 
 /// The flag syntax, followed by all flags by group.
-pub fn help() -> String {
+pub(crate) fn help() -> String {
     let mut text = format!(
         "Server flags take one or two dashes: --name value or --name=value. A boolean flag\n\
          takes a value only after the equals sign. A duration needs a unit: 100ms, 5s, 1h30m, 7d.\n\

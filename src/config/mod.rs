@@ -16,8 +16,6 @@ mod help;
 mod ids;
 mod image;
 mod options;
-#[path = "../released/config.rs"]
-mod released;
 mod sources;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -34,28 +32,26 @@ use crate::api::traces::TraceSettings;
 use crate::api::web::ConsoleMode;
 use crate::cluster::space::{CompactWhenFull, DiskReserve};
 use crate::logging;
-use crate::net::{AllowLists, Url, listener};
-pub use command::command;
-pub use effect::{WithoutEffect, without_effect};
-pub use features::Feature;
+use crate::net::{AllowLists, Http2Server, Url, listener};
+pub(crate) use command::command;
+pub use effect::without_effect;
+pub(crate) use features::Feature;
 use flags::Key;
 pub(crate) use flags::secret_flags;
-pub use help::{USAGE, help};
-pub use options::archive::ArchiveOptions;
+pub(crate) use help::{USAGE, help};
+pub(crate) use options::archive::ArchiveOptions;
 pub(crate) use options::archive::SEVERAL_FOUNDERS;
-pub use options::auth::{Auth, AuthToken, Password};
-pub use options::cluster::Cluster;
-pub use options::discovery::{Discovery, DnsDiscovery, ServiceDiscovery};
-pub use options::initial::{Bootstrap, FirstStart, Initial, Joining};
-pub use options::listening::Listen;
-pub use options::memory::MemoryShares;
-pub use options::testing::Testing;
-pub use options::tls::{AutoTls, PeerTls};
-#[doc(hidden)]
-pub use released::*;
+pub(crate) use options::auth::{Auth, AuthToken, Password};
+pub(crate) use options::cluster::Cluster;
+pub(crate) use options::discovery::{Discovery, DnsDiscovery, ServiceDiscovery};
+pub(crate) use options::initial::{Bootstrap, FirstStart, Initial, Joining};
+pub(crate) use options::listening::Listen;
+pub(crate) use options::memory::MemoryShares;
+pub(crate) use options::testing::Testing;
+pub(crate) use options::tls::{AutoTls, PeerTls};
 use sources::precedence::{FlagValues, Variables, value_of};
 pub(crate) use sources::yaml::{check_depth, decode_text};
-pub use value::parse_duration;
+pub(crate) use value::parse_duration;
 pub(crate) use value::{parse_bool, parse_size};
 
 /// As in etcd, a larger `--max-request-bytes` causes a warning.
@@ -130,6 +126,19 @@ pub struct Config {
     pub log: logging::LogSettings,
     pub audit: Option<logging::AuditSettings>,
     pub traces: Option<TraceSettings>,
+    /// Zero turns the scrub off.
+    pub scrub_period: Duration,
+    pub max_repairs: u64,
+    pub restores_archive: bool,
+    /// Empty without `--stele-archive-adopt-line`.
+    pub adopted_line: String,
+    pub applies_before_sync: bool,
+    pub has_eager_progress: bool,
+    pub reports_health: bool,
+    pub redirects_when_behind: bool,
+    /// Empty without `--stele-take-turns`.
+    pub turn_prefixes: Vec<String>,
+    pub(crate) http2_server: Http2Server,
     pub testing: Testing,
     pub archive: Option<ArchiveOptions>,
     /// The options that the user set, formatted as a command line with secrets hidden.
@@ -219,7 +228,7 @@ pub fn read(
     config.auth.root_password = bitnami.root_password;
     config.initial_snapshot = bitnami.initial_snapshot;
     let has_service = matches!(config.initial.discovery, Some(Discovery::Service(_)));
-    if config.private().is_auto && (has_service || config.initial_snapshot.is_some()) {
+    if config.initial.is_auto && (has_service || config.initial_snapshot.is_some()) {
         return invalid(
             "--initial-cluster-state auto works neither with --discovery-endpoints nor with \
              ETCD_START_FROM_SNAPSHOT, which give an empty member its old id; use one or the other",
@@ -243,10 +252,6 @@ fn overridden_by_file(values: &FlagValues, variables: Variables) -> Vec<String> 
 }
 
 impl Config {
-    pub(crate) fn private(&self) -> &options::private::PrivateOptions {
-        &self.initial.private
-    }
-
     /// Refuses to choose between two default directories with data, because either may be a trial
     /// restore. [`read`] leaves this check out, so that a running member's health check still passes.
     pub(crate) fn check_data_dir_is_unambiguous(&self) -> Result<(), ConfigError> {
@@ -323,6 +328,16 @@ impl Config {
             cluster: options::cluster::cluster(values, &features)?,
             features,
             traces: options::traces::settings(values)?,
+            scrub_period: values.get(flags::STELE_SCRUB_PERIOD),
+            max_repairs: values.get(flags::STELE_MAX_REPAIRS),
+            restores_archive: values.get(flags::STELE_ARCHIVE_RESTORE),
+            adopted_line: values.get(flags::STELE_ARCHIVE_ADOPT_LINE),
+            applies_before_sync: values.get(flags::STELE_APPLY_BEFORE_SYNC),
+            has_eager_progress: values.get(flags::STELE_EAGER_PROGRESS),
+            reports_health: values.get(flags::STELE_REPORT_HEALTH),
+            redirects_when_behind: values.get(flags::STELE_REDIRECT_WHEN_BEHIND),
+            turn_prefixes: options::turns::prefixes(values)?,
+            http2_server: options::listening::http2_server(values)?,
             testing: options::testing::testing(values)?,
             archive: options::archive::archive(values, &mut notices)?,
             log: options::logs::logs(values, &mut notices)?,

@@ -183,7 +183,7 @@ fn parse_int(text: &str) -> Result<i64, String> {
 
 /// Parses a duration in Go's notation, such as `1h30m`, `1.5s` or `0`, or one such as `7d` or
 /// `10 minutes`. A negative duration becomes zero, since no option distinguishes it from zero.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("{text:?} is not a duration (such as 100ms, 5s or 1h30m)");
     let text = text.trim();
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);

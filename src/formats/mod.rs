@@ -12,10 +12,10 @@
 //!
 //! `salvage` makes a snapshot file of what is sound in a damaged data directory.
 
-pub mod bolt;
-pub mod entries;
+pub(crate) mod bolt;
+pub(crate) mod entries;
 pub(crate) mod export;
-pub mod import;
+pub(crate) mod import;
 pub(crate) mod salvage;
-pub mod snapshot;
-pub mod wal;
+pub(crate) mod snapshot;
+pub(crate) mod wal;

@@ -44,7 +44,7 @@ pub struct AuditSettings {
     pub prefixes: Vec<Vec<u8>>,
 }
 
-pub struct AuditLog {
+pub(crate) struct AuditLog {
     settings: AuditSettings,
     outbox: Outbox,
     losses: Arc<Losses>,
@@ -52,7 +52,7 @@ pub struct AuditLog {
 
 impl AuditLog {
     /// Opens the file for appending, and creates it if it is missing.
-    pub fn open(settings: AuditSettings) -> io::Result<AuditLog> {
+    pub(crate) fn open(settings: AuditSettings) -> io::Result<AuditLog> {
         let file = RotatingFile::open(&settings.path, settings.rotation.clone())?;
         AuditLog::start(settings, file)
     }
@@ -72,18 +72,18 @@ impl AuditLog {
         })
     }
 
-    pub fn has_class(&self, class: AuditClass) -> bool {
+    pub(crate) fn has_class(&self, class: AuditClass) -> bool {
         self.settings.classes.contains(&class)
     }
 
     /// Whether calls are filtered by key prefix.
-    pub fn asks_for_keys(&self) -> bool {
+    pub(crate) fn asks_for_keys(&self) -> bool {
         !self.settings.prefixes.is_empty()
     }
 
     /// Whether the range overlaps an audited prefix. As in etcd's API, an empty `range_end` means
     /// just `key`, and a single zero byte means all keys from `key` on.
-    pub fn has_keys_in(&self, key: &[u8], range_end: &[u8]) -> bool {
+    pub(crate) fn has_keys_in(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.settings.prefixes.iter().any(|prefix| {
             let starts_before_end = key.starts_with(prefix) || key < prefix.as_slice();
             match range_end {
@@ -95,7 +95,7 @@ impl AuditLog {
     }
 
     /// Appends a newline and queues the line.
-    pub fn write(&self, mut line: String) {
+    pub(crate) fn write(&self, mut line: String) {
         if let Cow::Owned(escaped) = escape_controls(&line) {
             line = escaped;
         }

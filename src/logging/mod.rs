@@ -10,8 +10,6 @@ mod audit;
 mod ending;
 mod escape;
 mod outbox;
-#[path = "../released/logging.rs"]
-mod released;
 mod rotation;
 
 use std::fmt;
@@ -32,17 +30,15 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::state::storage::data_dir::pinned::with_real_paths;
-pub use audit::{AuditClass, AuditLog, AuditSettings};
+pub(crate) use audit::{AuditClass, AuditLog, AuditSettings};
 pub(crate) use ending::flush;
 pub(crate) use escape::{escape_controls, is_control_or_direction};
 use outbox::Outbox;
-#[doc(hidden)]
-pub use released::*;
 use rotation::RotatingFile;
-pub use rotation::Rotation;
+pub(crate) use rotation::Rotation;
 
 /// The `tracing` target for errors that end the process. They get the level `fatal`, as in etcd.
-pub const FATAL: &str = "stele::fatal";
+pub(crate) const FATAL: &str = "stele::fatal";
 
 /// Limit on one output's queued lines: a few megabytes. All calls in flight can be slow at once.
 const MAX_LINES: usize = 16_384;
@@ -102,7 +98,7 @@ impl LogOutput {
 }
 
 #[derive(Debug, Error)]
-pub enum OpenLogError {
+pub(crate) enum OpenLogError {
     #[error("cannot open log file {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error("cannot start the thread that writes the log: {0}")]
@@ -111,7 +107,7 @@ pub enum OpenLogError {
 
 /// Installs the global logger and a hook that logs panics. Only the first call takes effect,
 /// because tests start several servers in one process.
-pub fn init(settings: &LogSettings) -> Result<(), OpenLogError> {
+pub(crate) fn init(settings: &LogSettings) -> Result<(), OpenLogError> {
     let outboxes = start_outboxes(settings)?;
     if subscriber(settings, outboxes.clone()).try_init().is_ok() {
         ending::install(outboxes, settings.format);
@@ -314,7 +310,7 @@ impl Visit for Line {
 }
 
 /// UTC, to the microsecond: `2026-07-29T10:00:00.123456Z`.
-pub fn timestamp() -> String {
+pub(crate) fn timestamp() -> String {
     let mut text = String::with_capacity(27);
     // Writing to a String cannot fail.
     let _ = SystemTime.format_time(&mut Writer::new(&mut text));

@@ -3,7 +3,7 @@
 use super::{NETWORK_KNOWN_PEERS, SERVER_ID, SERVER_VERSION, STELE_VERSION};
 
 /// Sets the metrics that identify this member: its versions and its id.
-pub fn set_identity(server_version: &str, member_id: u64) {
+pub(crate) fn set_identity(server_version: &str, member_id: u64) {
     SERVER_VERSION.with_label_values(&[server_version]).set(1);
     let own_version = env!("CARGO_PKG_VERSION");
     STELE_VERSION.with_label_values(&[own_version]).set(1);

@@ -14,14 +14,14 @@ use std::sync::LazyLock;
 use prometheus::Registry;
 
 pub(crate) use budgets::{budget_of_permits, register_budget};
-pub use extensive::{is_extensive, set_extensive};
-pub use identity::set_identity;
+pub(crate) use extensive::{is_extensive, set_extensive};
+pub(crate) use identity::set_identity;
 pub(crate) use peers::{forget_peer, record_removed_peer};
-pub use scrape::render;
-pub use table::*;
+pub(crate) use scrape::render;
+pub(crate) use table::*;
 
 /// The content type of [`render`]'s text.
-pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
 

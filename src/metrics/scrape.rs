@@ -8,7 +8,7 @@ use super::{
 };
 
 /// All metrics in Prometheus's text format (see [`super::CONTENT_TYPE`]).
-pub fn render() -> String {
+pub(crate) fn render() -> String {
     register_all();
     // As in etcd, these series exist from the start.
     for code in ["200", "500", "503"] {

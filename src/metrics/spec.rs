@@ -129,15 +129,12 @@ pub(super) fn register<M: Metric>(registry: &Registry, spec: &Spec) -> M {
 }
 
 /// Defines a static for each metric. Also defines `register_all`, so that a scrape shows unused
-/// metrics as zero. The statics after `@private` are not part of the Rust API.
+/// metrics as zero.
 macro_rules! metrics {
-    ($($old:ident: $a:ty = $b:expr;)* @private $($new:ident: $c:ty = $d:expr;)*) => {
-        metrics! { @all $(pub $old: $a = $b;)* $(pub(crate) $new: $c = $d;)* }
-    };
-    (@all $($scope:vis $name:ident: $kind:ty = $spec:expr;)*) => {
+    ($($name:ident: $kind:ty = $spec:expr;)*) => {
         $(
             #[doc = concat!("`", stringify!($kind), "`. The help text in the table describes it.")]
-            $scope static $name: LazyLock<$kind> = LazyLock::new(|| register(&REGISTRY, &$spec));
+            pub(crate) static $name: LazyLock<$kind> = LazyLock::new(|| register(&REGISTRY, &$spec));
         )*
 
         pub(super) fn register_all() {

@@ -377,8 +377,6 @@ metrics! {
     );
 
     // The storage engine, which etcd does not have
-    STELE_FAULTS_INJECTED_TOTAL: IntCounterVec =
-        metric("stele_faults_injected_total", "Faults injected by rules and by chaos.").by(&["action"]);
     STELE_STORAGE_TABLE_BYTES: IntGauge = metric(
         "stele_storage_table_bytes",
         "Bytes of RocksDB's SST files, without large values.",
@@ -412,6 +410,16 @@ metrics! {
         "RocksDB flushes and compactions that have failed since the store was opened.",
     );
 
+    // The raft log's disk
+    STELE_DISK_SYNC_SECONDS: Gauge = metric(
+        "stele_disk_sync_seconds",
+        "The fastest of the raft log's last three syncs, or the running one if that takes longer. 0 after an idle minute.",
+    );
+    STELE_APPLIED_UNSYNCED_ENTRIES: IntGauge = metric(
+        "stele_applied_unsynced_entries",
+        "Entries that a majority has synced and this member applies, but that its own disk lacks.",
+    );
+
     // Sizes and quotas of prefixes
     STELE_DATA_LIVE_BYTES: IntGauge =
         metric("stele_data_live_bytes", "Bytes of all live keys and their values.");
@@ -434,6 +442,7 @@ metrics! {
         "Writes that this member refused for the write rate of a prefix.",
     ).by(&["prefix"]);
 
+    // Disk space
     STELE_SPACE_USED_BYTES: Gauge = metric(
         "stele_space_used_bytes",
         "The size of the store that counts towards its limit.",
@@ -458,7 +467,30 @@ metrics! {
         "stele_space_compactions_total",
         "Times that this member has compacted history to make room.",
     );
+    STELE_SPACE_RESERVE_BYTES: IntGauge = metric(
+        "stele_space_reserve_bytes",
+        "Disk space that this member has allocated ahead, for a full disk.",
+    );
+    STELE_SPACE_DISK_FULL: IntGauge = metric(
+        "stele_space_disk_full",
+        "1 while this member cannot refill its disk reserve.",
+    );
 
+    // Memory and overload
+    STELE_MEMORY_BUDGET_LIMIT_BYTES: IntGaugeVec = metric(
+        "stele_memory_budget_limit_bytes",
+        "The size of this memory budget.",
+    ).by(&["budget"]);
+    STELE_MEMORY_BUDGET_USED_BYTES: IntGaugeVec = metric(
+        "stele_memory_budget_used_bytes",
+        "The reserved part of this memory budget. It is at the limit while a call waits for memory.",
+    ).by(&["budget"]);
+    STELE_TOO_MANY_REQUESTS_TOTAL: IntCounterVec = metric(
+        "stele_too_many_requests_total",
+        "Calls that this member has refused with the error 'too many requests'.",
+    ).by(&["reason"]);
+
+    // Compares and turns
     STELE_COMPARES_SUCCEEDED_TOTAL: IntCounter = metric(
         "stele_compares_succeeded_total",
         "Writing transactions sent to this member whose compares all held.",
@@ -467,7 +499,20 @@ metrics! {
         "stele_compares_failed_total",
         "Writing transactions sent to this member in which a compare failed.",
     );
+    STELE_TURN_WAITS_TOTAL: IntCounter = metric(
+        "stele_turn_waits_total",
+        "Swaps that have waited on this member for another client's turn.",
+    );
+    STELE_TURN_WAIT_SECONDS_TOTAL: Counter = metric(
+        "stele_turn_wait_seconds_total",
+        "The total time of those waits.",
+    );
+    STELE_TURNS_EXPIRED_TOTAL: IntCounter = metric(
+        "stele_turns_expired_total",
+        "Turns that have ended without a win of their client. Every member counts the clients of all members.",
+    );
 
+    // The archive
     STELE_ARCHIVE_ENABLED: IntGauge =
         metric("stele_archive_enabled", "1 if this member has --stele-archive, else 0.");
     STELE_ARCHIVE_AGE_SECONDS: Gauge = metric(
@@ -482,57 +527,12 @@ metrics! {
         "stele_archive_failures_total",
         "Failed attempts to write, list or expire the archive.",
     );
-    STELE_AUDIT_LINES_LOST_TOTAL: IntCounter = metric(
-        "stele_audit_lines_lost_total",
-        "Lines of the audit log that were lost because its disk was full or slow.",
-    );
-
-    // New metrics go below this mark.
-    @private
     STELE_ARCHIVE_FAILING_TASKS: IntGauge = metric(
         "stele_archive_failing_tasks",
         "The archive's tasks, such as a base or a deletion, whose last attempt has failed.",
     );
-    STELE_DISK_SYNC_SECONDS: Gauge = metric(
-        "stele_disk_sync_seconds",
-        "The fastest of the raft log's last three syncs, or the running one if that takes longer. 0 after an idle minute.",
-    );
-    STELE_APPLIED_UNSYNCED_ENTRIES: IntGauge = metric(
-        "stele_applied_unsynced_entries",
-        "Entries that a majority has synced and this member applies, but that its own disk lacks.",
-    );
-    STELE_PEER_DIAL_FAILING: IntGaugeVec = metric(
-        "stele_peer_dial_failing",
-        "1 until this member has succeeded in dialing a peer, even if the peer's own connection works.",
-    ).by(&["To"]);
-    STELE_CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS: IntGaugeVec = metric(
-        "stele_certificate_expiry_timestamp_seconds",
-        "When the certificate in this option's file expires, in Unix time.",
-    ).by(&["option"]);
-    STELE_MEMORY_BUDGET_LIMIT_BYTES: IntGaugeVec = metric(
-        "stele_memory_budget_limit_bytes",
-        "The size of this memory budget.",
-    ).by(&["budget"]);
-    STELE_MEMORY_BUDGET_USED_BYTES: IntGaugeVec = metric(
-        "stele_memory_budget_used_bytes",
-        "The reserved part of this memory budget. It is at the limit while a call waits for memory.",
-    ).by(&["budget"]);
-    STELE_TOO_MANY_REQUESTS_TOTAL: IntCounterVec = metric(
-        "stele_too_many_requests_total",
-        "Calls that this member has refused with the error 'too many requests'.",
-    ).by(&["reason"]);
-    STELE_TURN_WAITS_TOTAL: IntCounter = metric(
-        "stele_turn_waits_total",
-        "Swaps that have waited on this member for another client's turn.",
-    );
-    STELE_TURN_WAIT_SECONDS_TOTAL: Counter = metric(
-        "stele_turn_wait_seconds_total",
-        "The total time of those waits.",
-    );
-    STELE_TURNS_EXPIRED_TOTAL: IntCounter = metric(
-        "stele_turns_expired_total",
-        "Turns that have ended without a win of their client. Every member counts the clients of all members.",
-    );
+
+    // Damage, comparisons and repairs
     STELE_MEMBER_DAMAGED: IntGauge = metric(
         "stele_member_damaged",
         "1 while this member's store or raft log is known to be damaged.",
@@ -540,14 +540,6 @@ metrics! {
     STELE_DATA_DIR_REPLACED: IntGauge = metric(
         "stele_data_dir_replaced",
         "1 while the path of the data directory leads to other files than this member uses.",
-    );
-    STELE_SPACE_RESERVE_BYTES: IntGauge = metric(
-        "stele_space_reserve_bytes",
-        "Disk space that this member has allocated ahead, for a full disk.",
-    );
-    STELE_SPACE_DISK_FULL: IntGauge = metric(
-        "stele_space_disk_full",
-        "1 while this member cannot refill its disk reserve.",
     );
     STELE_REPAIRS_TOTAL: IntCounterVec = metric(
         "stele_repairs_total",
@@ -576,6 +568,24 @@ metrics! {
     STELE_PEERS_WITH_ANOTHER_HISTORY: IntGauge = metric(
         "stele_peers_with_another_history",
         "The number of members with which this member exchanges no raft message, because their history began differently.",
+    );
+
+    // Connections
+    STELE_PEER_DIAL_FAILING: IntGaugeVec = metric(
+        "stele_peer_dial_failing",
+        "1 until this member has succeeded in dialing a peer, even if the peer's own connection works.",
+    ).by(&["To"]);
+    STELE_CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS: IntGaugeVec = metric(
+        "stele_certificate_expiry_timestamp_seconds",
+        "When the certificate in this option's file expires, in Unix time.",
+    ).by(&["option"]);
+
+    // The process
+    STELE_FAULTS_INJECTED_TOTAL: IntCounterVec =
+        metric("stele_faults_injected_total", "Faults injected by rules and by chaos.").by(&["action"]);
+    STELE_AUDIT_LINES_LOST_TOTAL: IntCounter = metric(
+        "stele_audit_lines_lost_total",
+        "Lines of the audit log that were lost because its disk was full or slow.",
     );
     STELE_VERSION: IntGaugeVec = metric(
         "stele_version",

@@ -84,7 +84,7 @@ impl<G: GrpcServer> Port<G> {
     async fn secure(
         &self,
         accepted: Accepted,
-    ) -> Option<(Box<dyn ByteStream>, ClientInfo, ConnectionLimits)> {
+    ) -> Option<(Box<dyn ByteStream>, ClientInfo, h2::Limits)> {
         let mut tls = self.tls.as_ref();
         let mut client = ClientInfo::default();
         let stream: Box<dyn ByteStream> = match accepted {
@@ -101,7 +101,7 @@ impl<G: GrpcServer> Port<G> {
             }
         };
         let Some(tls) = tls else {
-            return Some((stream, client, self.limits.into()));
+            return Some((stream, client, self.limits));
         };
         let peer = client.remote_name();
         let stream = BufReader::with_capacity(TLS_READ_BYTES, stream);
@@ -127,32 +127,15 @@ impl<G: GrpcServer> Port<G> {
         None
     }
 
-    fn tls_limits(&self, suite: Option<SupportedCipherSuite>) -> ConnectionLimits {
+    fn tls_limits(&self, suite: Option<SupportedCipherSuite>) -> h2::Limits {
         let mut limits = self.limits;
         // If HTTP shares a TLS port, etcd serves gRPC through Go's HTTP server, which has no rule
         // for pings (LIM-8).
         if !self.services.is_grpc_only {
             limits.min_ping_interval = Duration::ZERO;
         }
-        ConnectionLimits {
-            http2: limits,
-            max_records: max_records(suite),
-        }
-    }
-}
-
-pub(super) struct ConnectionLimits {
-    http2: h2::Limits,
-    /// After this many TLS records, the client is asked to reconnect.
-    max_records: u64,
-}
-
-impl From<h2::Limits> for ConnectionLimits {
-    fn from(http2: h2::Limits) -> ConnectionLimits {
-        ConnectionLimits {
-            http2,
-            max_records: u64::MAX,
-        }
+        limits.max_records = max_records(suite);
+        limits
     }
 }
 
@@ -194,7 +177,7 @@ pub(super) async fn serve_http<G: GrpcServer>(
     mut stream: Box<dyn ByteStream>,
     client: ClientInfo,
     services: &PortServices<G>,
-    limits: ConnectionLimits,
+    limits: h2::Limits,
     guard: ConnectionGuard,
 ) -> Result<(), BoxError> {
     let first = tokio::select! {
@@ -210,13 +193,11 @@ pub(super) async fn serve_http<G: GrpcServer>(
     match services.http2_server {
         Http2Server::Own => {
             let service = Dispatcher::new(services, client);
-            let (records, stop) = (limits.max_records, guard.stopping());
-            Ok(h2::serve_records(stream, &first, service, limits.http2, records, stop).await?)
+            Ok(h2::serve(stream, &first, service, limits, guard.stopping()).await?)
         }
         Http2Server::Tonic => {
             let (grpc, http) = (services.channel.clone(), services.http.clone());
-            let serving =
-                tonic_stack::serve(stream, first, grpc, http, client, limits.http2, guard);
+            let serving = tonic_stack::serve(stream, first, grpc, http, client, limits, guard);
             // Boxed, so that the connections of our own server do not grow.
             serving.boxed().await
         }

@@ -32,7 +32,7 @@ use super::tls::{ClientTls, TlsError};
 use crate::limits::tasks;
 
 #[derive(Debug, Clone)]
-pub struct DialSettings {
+pub(crate) struct DialSettings {
     /// Used for `https` and `unixs` URLs. `None` trusts the system's CAs, and has no certificate.
     pub tls: Option<ClientTls>,
     /// The source address of connections. `None` lets the system choose.
@@ -47,7 +47,7 @@ pub struct DialSettings {
 }
 
 #[derive(Debug, Error)]
-pub enum DialError {
+pub(crate) enum DialError {
     #[error("cannot connect to {url}: {source}")]
     Connect { url: Url, source: io::Error },
     #[error("cannot connect to {url}: {source}")]
@@ -58,36 +58,30 @@ pub enum DialError {
     Http1 { url: Url, source: hyper::Error },
     #[error("cannot connect to {0}: timed out")]
     TimedOut(Url),
-    /// Never returned. It remains for code that names it.
-    #[error(
-        "cannot connect to {0}: it needs TLS, but no trusted CA is configured for outgoing \
-         connections"
-    )]
-    NoTls(Url),
 }
 
 /// Opens connections. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Dialer {
+pub(crate) struct Dialer {
     settings: Arc<DialSettings>,
 }
 
 /// Sends requests over one connection, and fails them once it is broken. Cheap to clone.
-pub type Link<B> = BoxCloneSyncService<Request<B>, Response<Incoming>, hyper::Error>;
+pub(crate) type Link<B> = BoxCloneSyncService<Request<B>, Response<Incoming>, hyper::Error>;
 
 /// Drives a connection until it closes. Dropping the future closes the connection.
-pub type LinkDriver = BoxFuture<'static, Result<(), hyper::Error>>;
+pub(crate) type LinkDriver = BoxFuture<'static, Result<(), hyper::Error>>;
 
 /// An HTTP/1.1 connection, which carries one request at a time. It closes once this value and the
 /// last response are dropped.
-pub struct Http1Link {
+pub(crate) struct Http1Link {
     requests: http1::SendRequest<tonic::body::Body>,
     host: HeaderValue,
 }
 
 impl Http1Link {
     /// Returns when the head of the response has arrived. The request's URI is just a path.
-    pub async fn send(
+    pub(crate) async fn send(
         &mut self,
         mut request: Request<tonic::body::Body>,
     ) -> Result<Response<tonic::body::Body>, hyper::Error> {
@@ -99,24 +93,27 @@ impl Http1Link {
         Ok(response.map(tonic::body::Body::new))
     }
 
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.requests.is_closed()
     }
 }
 
-pub trait SendableBody: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static {}
+pub(crate) trait SendableBody:
+    Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static
+{
+}
 
 impl<B> SendableBody for B where B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static {}
 
 impl Dialer {
-    pub fn new(settings: DialSettings) -> Dialer {
+    pub(crate) fn new(settings: DialSettings) -> Dialer {
         Dialer {
             settings: Arc::new(settings),
         }
     }
 
     /// Connects to a port. Each request will carry `headers`.
-    pub async fn dial<B: SendableBody>(
+    pub(crate) async fn dial<B: SendableBody>(
         &self,
         url: &Url,
         headers: HeaderMap,
@@ -130,7 +127,7 @@ impl Dialer {
     }
 
     /// Connects to a port with HTTP/1.1. A task on the current runtime drives the connection.
-    pub async fn dial_http1(&self, url: &Url) -> Result<Http1Link, DialError> {
+    pub(crate) async fn dial_http1(&self, url: &Url) -> Result<Http1Link, DialError> {
         let addresses = resolve(url, self.settings.connect_limit).await?;
         let connecting = self.connect(url, &addresses, b"http/1.1");
         let stream = self.in_time(url, connecting).await?;

@@ -26,7 +26,7 @@ const DATAGRAM_BYTES: usize = 4096;
 type DnsRecord = RData<'static>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SrvRecord {
+pub(crate) struct SrvRecord {
     /// Hosts with a lower value are preferred.
     pub priority: u16,
     /// The host name, without a trailing dot.
@@ -35,7 +35,7 @@ pub struct SrvRecord {
 }
 
 #[derive(Debug, Error)]
-pub enum DnsError {
+pub(crate) enum DnsError {
     #[error("cannot read {0}: {1}")]
     File(&'static str, #[source] io::Error),
     #[error("lookup {0}: no such host")]
@@ -47,7 +47,7 @@ pub enum DnsError {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Resolver {
+pub(crate) struct Resolver {
     /// The text of the hosts file.
     hosts: String,
     servers: Vec<SocketAddr>,
@@ -59,7 +59,7 @@ pub struct Resolver {
 
 impl Resolver {
     /// Reads `/etc/resolv.conf`. If it names no server, queries go to localhost.
-    pub fn of_system() -> Result<Resolver, DnsError> {
+    pub(crate) fn of_system() -> Result<Resolver, DnsError> {
         let text = read_file(RESOLVER_FILE)?;
         // Like the system's resolver, this skips invalid lines.
         let (config, _) = resolv_conf::Config::parse_with_errors(&text);
@@ -80,7 +80,11 @@ impl Resolver {
 
     /// Returns the hosts of a TCP `service` (such as `etcd-server`) in `domain`, sorted by
     /// priority and name.
-    pub async fn offers(&self, service: &str, domain: &str) -> Result<Vec<SrvRecord>, DnsError> {
+    pub(crate) async fn offers(
+        &self,
+        service: &str,
+        domain: &str,
+    ) -> Result<Vec<SrvRecord>, DnsError> {
         let name = format!("_{service}._tcp.{}", domain.trim_end_matches('.'));
         let mut names = vec![name.clone()];
         if !domain.ends_with('.') {
@@ -98,7 +102,7 @@ impl Resolver {
     }
 
     /// Looks up all names of an address in the hosts file, and falls back to DNS if it finds none.
-    pub async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
+    pub(crate) async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
         let local = names_in_hosts(&self.hosts, address);
         if !local.is_empty() {
             return Ok(local);

@@ -10,7 +10,7 @@ use crate::net::h2::{End, HeldMemory, NEED_CHECK_INTERVAL};
 
 /// Describes the client of a connection. Every request carries it in an `Arc`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ClientInfo {
+pub(crate) struct ClientInfo {
     pub is_tls: bool,
     /// Whether the client has presented a certificate, even one that names no user.
     pub has_certificate: bool,
@@ -32,7 +32,7 @@ impl ClientInfo {
 
 /// The timeout of a call from the gateway. It replaces the header `grpc-timeout`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CallTimeout(pub Duration);
+pub(crate) struct CallTimeout(pub Duration);
 
 /// Marks a call whose response goes to the client as it is, without a translation.
 #[derive(Clone, Copy)]
@@ -42,18 +42,13 @@ pub(crate) struct NativeCall;
 /// written. The response is dropped at its deadline, or if its client has stalled and the memory is
 /// needed.
 #[derive(Clone)]
-pub struct ResponseMemory {
+pub(crate) struct ResponseMemory {
     pub(super) memory: Arc<dyn HeldMemory>,
     pub(super) deadline: Option<Instant>,
 }
 
 impl ResponseMemory {
-    /// `memory` always counts as needed.
-    pub fn new(memory: Arc<dyn Send + Sync>, deadline: Option<Instant>) -> ResponseMemory {
-        ResponseMemory::of(Arc::new(memory), deadline)
-    }
-
-    pub(crate) fn of(memory: Arc<dyn HeldMemory>, deadline: Option<Instant>) -> ResponseMemory {
+    pub(crate) fn new(memory: Arc<dyn HeldMemory>, deadline: Option<Instant>) -> ResponseMemory {
         ResponseMemory { memory, deadline }
     }
 
@@ -70,11 +65,5 @@ impl ResponseMemory {
             Some(deadline) => timeout_at(deadline, stalled).await.unwrap_or(End::Deadline),
             None => stalled.await,
         }
-    }
-}
-
-impl HeldMemory for Arc<dyn Send + Sync> {
-    fn is_needed(&self) -> bool {
-        true
     }
 }

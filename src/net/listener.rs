@@ -13,8 +13,8 @@ use tracing::{debug, error, warn};
 
 use super::connection::{PEER, Port};
 use super::drain::{DRAIN_LIMIT, OpenConnections};
-pub use super::services::PortServices;
-pub use super::socket::{BindError, Listener, SocketOptions};
+pub(crate) use super::services::PortServices;
+pub(crate) use super::socket::{BindError, Listener, SocketOptions};
 use super::{GrpcServer, Url, tls};
 use crate::limits::tasks;
 use crate::net::h2;
@@ -65,6 +65,7 @@ impl PortSettings {
             ping_interval: self.ping_interval,
             ping_timeout: self.ping_timeout,
             min_ping_interval: self.min_ping_interval,
+            max_records: u64::MAX,
             drain_limit: DRAIN_LIMIT,
         }
     }
@@ -74,7 +75,7 @@ impl PortSettings {
 ///
 /// # Panics
 /// If a listener's URL asks for TLS and `tls` is `None`.
-pub async fn serve<G: GrpcServer>(
+pub(crate) async fn serve<G: GrpcServer>(
     listeners: Vec<Listener>,
     services: PortServices<G>,
     tls: Option<tls::ServerTls>,

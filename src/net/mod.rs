@@ -15,15 +15,15 @@
 
 pub(crate) mod access;
 mod connection;
-pub mod dial;
-pub mod dns;
+pub(crate) mod dial;
+pub(crate) mod dns;
 pub(crate) mod drain;
 mod extensions;
-pub mod h2;
+pub(crate) mod h2;
 mod http1;
 mod http2;
 mod limit_log;
-pub mod listener;
+pub(crate) mod listener;
 mod lookup;
 pub(crate) mod response;
 mod services;
@@ -31,16 +31,16 @@ mod slots;
 mod socket;
 #[cfg(test)]
 pub(crate) mod tests;
-pub mod tls;
+pub(crate) mod tls;
 mod url;
 
-pub use access::{AllowLists, Origins};
-pub use axum::Router;
+pub(crate) use access::{AllowLists, Origins};
+pub(crate) use axum::Router;
 pub(crate) use extensions::NativeCall;
-pub use extensions::{CallTimeout, ClientInfo, ResponseMemory};
+pub(crate) use extensions::{CallTimeout, ClientInfo, ResponseMemory};
 pub(crate) use http1::UpgradedSocket;
 pub(crate) use http2::hosted::hosted_routes;
 pub(crate) use services::Http2Server;
-pub use services::{GrpcChannel, GrpcServer};
-pub use slots::Slots;
-pub use url::{Scheme, Url, UrlError};
+pub(crate) use services::{GrpcChannel, GrpcServer};
+pub(crate) use slots::Slots;
+pub(crate) use url::{Url, UrlError};

@@ -18,7 +18,7 @@ use super::access::{self, AllowLists};
 use crate::net::h2;
 
 /// Serves gRPC calls directly on the streams of HTTP/2 connections.
-pub trait GrpcServer: Clone + Send + Sync + 'static {
+pub(crate) trait GrpcServer: Clone + Send + Sync + 'static {
     type Service: h2::Service<Call: Send> + Send;
 
     fn connect(&self, client: Arc<ClientInfo>) -> Self::Service;
@@ -26,7 +26,7 @@ pub trait GrpcServer: Clone + Send + Sync + 'static {
 
 /// A tower service with tonic's body type. The JSON gateway and gRPC-Web use it to call the gRPC
 /// services. The peer port uses it to serve etcd's HTTP protocol between members.
-pub type GrpcChannel =
+pub(crate) type GrpcChannel =
     BoxCloneSyncService<Request<tonic::body::Body>, http::Response<tonic::body::Body>, Infallible>;
 
 /// `--stele-http2-server`.
@@ -37,7 +37,7 @@ pub(crate) enum Http2Server {
 }
 
 #[derive(Clone)]
-pub struct PortServices<G> {
+pub(crate) struct PortServices<G> {
     pub(super) grpc: G,
     /// The same methods as `grpc`, for tonic's stack. Only the clients' gRPC ports have it.
     pub(super) channel: Option<GrpcChannel>,
@@ -48,7 +48,7 @@ pub struct PortServices<G> {
 }
 
 impl<G: GrpcServer> PortServices<G> {
-    pub fn new(grpc: G, routes: Router) -> PortServices<G> {
+    pub(crate) fn new(grpc: G, routes: Router) -> PortServices<G> {
         PortServices {
             grpc,
             channel: None,
@@ -60,7 +60,7 @@ impl<G: GrpcServer> PortServices<G> {
 
     /// Adds gRPC-Web, for the origins and hosts that `access` allows. A port without
     /// `routes` refuses plain HTTP the way a gRPC server does.
-    pub fn with_grpc_web(
+    pub(crate) fn with_grpc_web(
         grpc: G,
         channel: GrpcChannel,
         access: Arc<AllowLists>,
@@ -82,7 +82,7 @@ impl<G: GrpcServer> PortServices<G> {
 }
 
 impl PortServices<Router> {
-    pub fn from_router(router: Router) -> PortServices<Router> {
+    pub(crate) fn from_router(router: Router) -> PortServices<Router> {
         PortServices::new(router.clone(), router)
     }
 }

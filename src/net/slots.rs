@@ -32,21 +32,21 @@ static OF_PROCESS: LazyLock<SlotsByPort> = LazyLock::new(|| {
 
 /// A limit on open connections. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Slots {
+pub(crate) struct Slots {
     free: Arc<Semaphore>,
     pub(super) total: usize,
 }
 
 impl Slots {
-    pub fn for_clients() -> Slots {
+    pub(crate) fn for_clients() -> Slots {
         OF_PROCESS.clients.clone()
     }
 
-    pub fn for_peers() -> Slots {
+    pub(crate) fn for_peers() -> Slots {
         OF_PROCESS.peers.clone()
     }
 
-    pub fn for_probes() -> Slots {
+    pub(crate) fn for_probes() -> Slots {
         OF_PROCESS.probes.clone()
     }
 

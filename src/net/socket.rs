@@ -37,14 +37,14 @@ pub struct SocketOptions {
 
 #[derive(Debug, Error)]
 #[error("cannot listen on {url}: {source}")]
-pub struct BindError {
+pub(crate) struct BindError {
     pub url: Url,
     pub source: io::Error,
 }
 
 /// A bound socket that is not served yet.
 #[derive(Debug)]
-pub struct Listener {
+pub(crate) struct Listener {
     /// Several URLs share a socket if they differ only in their use of TLS.
     urls: Vec<Url>,
     pub(super) socket: Socket,
@@ -117,7 +117,8 @@ impl Drop for SocketFile {
 
 impl Listener {
     /// Opens the socket of `url`. Must be called in a tokio runtime.
-    pub fn bind(url: &Url, options: &SocketOptions) -> Result<Listener, BindError> {
+    #[cfg(test)]
+    pub(crate) fn bind(url: &Url, options: &SocketOptions) -> Result<Listener, BindError> {
         Listener::bind_among(url, &[], options)
     }
 
@@ -142,7 +143,10 @@ impl Listener {
 
     /// Opens the sockets of `urls`. URLs with the same host and port share a socket; the first
     /// byte of a connection shows whether it uses TLS.
-    pub fn bind_all(urls: &[Url], options: &SocketOptions) -> Result<Vec<Listener>, BindError> {
+    pub(crate) fn bind_all(
+        urls: &[Url],
+        options: &SocketOptions,
+    ) -> Result<Vec<Listener>, BindError> {
         let mut listeners: Vec<Listener> = Vec::new();
         for url in urls {
             let address = url.host_and_port();
@@ -159,16 +163,16 @@ impl Listener {
 
     /// Limits this listener's open connections with `slots` instead of the limit that the client
     /// ports share.
-    pub fn with_slots(self, slots: Slots) -> Listener {
+    pub(crate) fn with_slots(self, slots: Slots) -> Listener {
         Listener { slots, ..self }
     }
 
-    pub fn urls(&self) -> &[Url] {
+    pub(crate) fn urls(&self) -> &[Url] {
         &self.urls
     }
 
     /// The bound address, with the actual port if port 0 was requested. `None` for a Unix socket.
-    pub fn local_addr(&self) -> Option<SocketAddr> {
+    pub(crate) fn local_addr(&self) -> Option<SocketAddr> {
         match &self.socket {
             Socket::Tcp(listener) => listener.local_addr().ok(),
             Socket::Unix(..) => None,

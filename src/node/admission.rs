@@ -34,7 +34,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why this member may not enter the cluster.
 #[derive(Debug, PartialEq, Eq, Error)]
-pub enum AdmissionError {
+pub(crate) enum AdmissionError {
     #[error(
         "the peer at {url} runs etcd {release}, which crashes if stele is in its cluster; stop \
          etcd on all members before you start stele on their data directories, or first upgrade \
@@ -42,18 +42,6 @@ pub enum AdmissionError {
         LOWEST_SAFE[0]
     )]
     Harmful { url: String, release: Release },
-    /// Never returned, because every patch is admitted. Programs may still name it.
-    #[error(
-        "the peer at {url} runs etcd {release}, which applies some writes differently from stele; \
-         first upgrade etcd to {lowest_safe} or later, or stop etcd on all members before you \
-         start stele on their data directories, or accept that writes can get lost with \
-         --stele-allow-old-etcd"
-    )]
-    OldRelease {
-        url: String,
-        release: Release,
-        lowest_safe: Release,
-    },
     #[error(
         "at revision {revision} its keys have the hash {own}, but those of the peer at {url} have \
          {theirs}, and no peer agrees with it; start etcd here again and run `stele check move`, \
@@ -228,7 +216,7 @@ impl Admission {
 ///
 /// # Errors
 /// Fails if `ask` fails, or if the member has no comparable hash.
-pub async fn comparable_hash<Asking: Future<Output = Result<HashKvResponse, String>>>(
+pub(crate) async fn comparable_hash<Asking: Future<Output = Result<HashKvResponse, String>>>(
     (revision, compacted_revision): (i64, i64),
     ask: impl FnOnce(i64) -> Asking,
 ) -> Result<u32, String> {

@@ -20,7 +20,7 @@ pub(super) fn open_bucket(config: &Config) -> Result<Option<Bucket>, ConfigError
         return Ok(None);
     };
     let owner = initial_cluster::archive_owner(config);
-    if config.private().restores_archive && owner.has_default_token() {
+    if config.restores_archive && owner.has_default_token() {
         warn!(
             "--stele-archive-restore is used with a default --initial-cluster-token, so another \
              cluster with the same peer URLs can take over the archive; give each cluster its own \
@@ -59,7 +59,7 @@ impl Archiving {
             cluster_id: member.identity.cluster_id,
             owner: initial_cluster::archive_owner(config),
             published: member.published.clone(),
-            restores_at_start: config.private().restores_archive,
+            restores_at_start: config.restores_archive,
             member_dirs: [member.data_dir.snap_dir(), wal_dir.clone()],
             markers: member.data_dir.markers(),
             release: format!("{} {commit}", env!("CARGO_PKG_VERSION")),

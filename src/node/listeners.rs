@@ -1,6 +1,7 @@
 //! The listeners of a member. Ports are bound early, so that startup fails at once if one is in
 //! use. Each port is served once its services are ready. At shutdown, ports are drained in groups.
 
+#[cfg(test)]
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ impl Ports {
     }
 
     /// The addresses of the client ports, with the port numbers that the kernel chose.
+    #[cfg(test)]
     pub(super) fn client_addrs(&self) -> Vec<SocketAddr> {
         let addrs = self.client.iter().filter_map(Listener::local_addr);
         addrs.collect()
@@ -64,7 +66,7 @@ impl Listeners {
         self.serving.spawn(listener::serve(
             with_slots(ports, &Slots::for_probes()),
             PortServices::from_router(web::metrics_router(probes, &config.access.origins))
-                .served_by(config.private().http2_server),
+                .served_by(config.http2_server),
             metrics_tls(config),
             config.connections.clone(),
             self.shutdown.clone(),

@@ -309,7 +309,7 @@ mod tests {
             engine.write(batch).unwrap();
             engine.flush().unwrap();
         }
-        engine.compact_all();
+        engine.rewrite_all();
         assert!(!is_held(), "the server's own work is no copy");
 
         let files = fs::read_dir(engine.files_dir()).unwrap();

@@ -37,6 +37,7 @@ mod size_metrics;
 mod tests;
 
 use std::io;
+#[cfg(test)]
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -68,11 +69,11 @@ use crate::state::mvcc::Store;
 use crate::state::storage::data_dir::{DataDir, DirContent, LockedDir};
 use crate::state::storage::{Engine, Hold, OpenError, StorageError};
 use crate::state::watch::Hub;
-pub use admission::{AdmissionError, comparable_hash};
+pub(crate) use admission::{AdmissionError, comparable_hash};
 use archiving::Archiving;
 use chores::Chores;
 use clients::Clients;
-pub use discovery::DiscoveryError;
+pub(crate) use discovery::DiscoveryError;
 use listeners::{Listeners, Ports, bind};
 pub(crate) use opening::NotStarted;
 pub(crate) use opening::first_run::doubt_of_snapshot;
@@ -82,10 +83,12 @@ use side_runtime::SideRuntime;
 
 /// Why a node did not start.
 #[derive(Debug, Error)]
-pub enum StartError {
+pub(crate) enum StartError {
     /// The options are invalid, or do not fit the data or the cluster.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    #[error("refusing to enter the cluster; no data was changed: {0}")]
+    Admission(#[from] AdmissionError),
     #[error(transparent)]
     Bind(#[from] BindError),
     #[error(transparent)]
@@ -129,16 +132,9 @@ pub enum StartError {
     Interrupted(#[from] tokio::task::JoinError),
 }
 
-impl From<AdmissionError> for StartError {
-    fn from(error: AdmissionError) -> StartError {
-        let text = format!("refusing to enter the cluster; no data was changed: {error}");
-        ConfigError::Invalid(text).into()
-    }
-}
-
 /// Why a node must stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub(crate) enum Ending {
     /// A write, a sync, a background task or a startup check has failed.
     Failed,
     /// This member was removed from the cluster (CLU-8).
@@ -146,7 +142,7 @@ pub enum Ending {
 }
 
 /// A running server.
-pub struct Node {
+pub(crate) struct Node {
     member_id: u64,
     consensus: Consensus,
     threads: consensus::Threads,
@@ -159,6 +155,7 @@ pub struct Node {
     hub: Arc<Hub>,
     has_eager_progress: bool,
     stopping: CancellationToken,
+    #[cfg(test)]
     client_addrs: Vec<SocketAddr>,
     /// The clients' services, for a program that serves them on a port of its own.
     pub(crate) grpc: Arc<GrpcChannel>,
@@ -184,7 +181,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if [`Node::open`] or [`Node::ready`] fails.
-    pub async fn start(config: Config) -> Result<Node, StartError> {
+    pub(crate) async fn start(config: Config) -> Result<Node, StartError> {
         let node = Node::open(config).await?;
         node.ready().await?;
         Ok(node)
@@ -196,7 +193,7 @@ impl Node {
     /// # Errors
     /// When a port, a certificate or the data directory cannot be used, or
     /// when the options do not fit the data or the cluster.
-    pub async fn open(config: Config) -> Result<Node, StartError> {
+    pub(crate) async fn open(config: Config) -> Result<Node, StartError> {
         let opening = Node::open_for(config, StartMode::Embedded, CancellationToken::new());
         opening.await.map_err(|reason| match reason {
             NotStarted::Failed(error) => error,
@@ -223,6 +220,7 @@ impl Node {
             // Only test the peer port before the import. It is bound for raft below.
             drop(bind(&config, &config.listen.peer)?);
         }
+        #[cfg(test)]
         let client_addrs = ports.client_addrs();
 
         // Serve metrics and health checks first, because opening the data can take long.
@@ -257,35 +255,25 @@ impl Node {
         // Build the services, and serve the peers.
         let long_reads =
             SideRuntime::for_long_reads(config.memory.total_bytes).map_err(StartError::Threads)?;
-        let handles = member.handles(
-            &config,
-            long_reads.handle(),
-            audit_log,
-            listeners.shutdown.clone(),
-        );
-        if config.private().redirects_when_behind {
-            handles.consensus.redirect_when_behind();
-        }
         let archiving = Archiving::start(&config, bucket, &member).map_err(StartError::Threads)?;
         let archive_age = archiving
             .as_ref()
             .map(|archiving| archiving.archiver.shown_age());
-        let has_eager_progress = config.private().has_eager_progress;
-        let stopping = listeners.shutdown.child_token();
-        let options = rpc::ServiceOptions {
-            memory_bytes: config.memory.total_bytes,
-            faults: settings::faults(&config),
+        let handles = member.handles(
+            &config,
+            long_reads.handle(),
+            audit_log,
             archive_age,
-            has_eager_progress,
-            reports_health: config.private().reports_health,
-            stopping: stopping.clone(),
-        };
-        let (grpc, peer_service) = rpc::build_services(handles, options);
-        let (peer_grpc, etcd_protocol) = member.peers.routes_with(
-            peer_service.clone(),
-            Some(peer_service.clone()),
-            member.incoming.clone(),
+            listeners.shutdown.clone(),
         );
+        if config.redirects_when_behind {
+            handles.consensus.redirect_when_behind();
+        }
+        let stopping = handles.stopping.clone();
+        let (grpc, peer_service) = rpc::services(handles);
+        let (peer_grpc, etcd_protocol) = member
+            .peers
+            .routes(peer_service.clone(), member.incoming.clone());
         let for_peers = PortServices::new(
             web::peer_grpc_router(peer_grpc),
             web::peer_router(
@@ -326,6 +314,7 @@ impl Node {
             shutdown: listeners.shutdown.clone(),
         };
         let member_id = member.identity.member_id;
+        let has_eager_progress = config.has_eager_progress;
         let settling = auto::settling::settle(
             config.clone(),
             member.data(&config),
@@ -354,6 +343,7 @@ impl Node {
             hub: member.hub,
             stopping,
             has_eager_progress,
+            #[cfg(test)]
             client_addrs,
             grpc: Arc::new(GrpcChannel::new(grpc)),
             is_ready,
@@ -372,7 +362,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if this member fails or is removed before it serves clients.
-    pub async fn ready(&self) -> Result<(), StartError> {
+    pub(crate) async fn ready(&self) -> Result<(), StartError> {
         let mut is_ready = self.is_ready.clone();
         tokio::select! {
             ready = is_ready.wait_for(|is_ready| *is_ready) => {
@@ -383,12 +373,13 @@ impl Node {
     }
 
     /// The addresses that serve clients. If port 0 was configured, they have the actual port.
-    pub fn client_addrs(&self) -> &[SocketAddr] {
+    #[cfg(test)]
+    pub(crate) fn client_addrs(&self) -> &[SocketAddr] {
         &self.client_addrs
     }
 
     /// Resolves when this node has failed or was removed. The caller should then stop it.
-    pub async fn wait(&self) -> Ending {
+    pub(crate) async fn wait(&self) -> Ending {
         let removed = async {
             tokio::select! {
                 () = self.consensus.removed() => {}
@@ -408,7 +399,7 @@ impl Node {
     }
 
     /// Hands over leadership, finishes the accepted requests and closes the store.
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.stopping.cancel();
         if let Some(archiving) = &self.archiving {
             archiving.begin_stop();
@@ -545,7 +536,7 @@ async fn lock_directory(config: &Config) -> Result<LockedDir, StartError> {
 ///
 /// # Errors
 /// Fails if a server with these options could not use one of the files.
-pub fn check_key_files(config: &Config) -> Result<(), StartError> {
+pub(crate) fn check_key_files(config: &Config) -> Result<(), StartError> {
     for settings in [&config.tls, &config.peer_tls.listen].into_iter().flatten() {
         settings.check()?;
     }

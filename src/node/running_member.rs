@@ -20,7 +20,7 @@ use super::repair::answering::PeerResponder;
 use super::{StartError, settings};
 use crate::api::rpc;
 use crate::cluster::chores::check_hash;
-use crate::cluster::consensus::{self, Consensus, DriveRuntime, Links};
+use crate::cluster::consensus::{self, Consensus, DriveRuntime, Links, MemberParts};
 use crate::cluster::peers::transfer::{self, IncomingSnapshots, OutgoingSnapshots};
 use crate::cluster::peers::{PeerTransport, Peers};
 use crate::cluster::space::StoreLimit;
@@ -122,17 +122,19 @@ impl RunningMember {
             installer: Box::new(incoming.clone()),
         };
         let raft = settings::consensus(config, &data_dir, identity);
-        let (consensus, threads) = consensus::start_on(
-            Some(runtime),
-            log,
-            raft,
-            settings::private_consensus(config, &engine, identity),
+        let parts = MemberParts {
             machine,
-            engine.clone(),
+            engine: engine.clone(),
+            turns: settings::turns(config, identity),
+            log,
             events,
             links,
-            Box::new(move |effects| listeners.notify(effects)),
-        )?;
+            on_effects: Box::new(move |effects| listeners.notify(effects)),
+            // An id from the clock or the member id could collide, because clocks can go back and
+            // member ids can be close together.
+            first_id: rand::random(),
+        };
+        let (consensus, threads) = consensus::start(runtime, &raft, parts)?;
 
         let limit = StoreLimit::new(
             config.quota_bytes,
@@ -169,6 +171,7 @@ impl RunningMember {
         config: &Config,
         long_reads: &Handle,
         audit_log: Option<Arc<AuditLog>>,
+        archive_age: Option<tokio::sync::watch::Receiver<std::time::Duration>>,
         shutdown: CancellationToken,
     ) -> rpc::Handles {
         rpc::Handles {
@@ -187,6 +190,8 @@ impl RunningMember {
             settings: settings::rpc(config),
             long_reads: long_reads.clone(),
             audit_log,
+            archive_age,
+            stopping: shutdown.child_token(),
             shutdown,
         }
     }

@@ -81,24 +81,13 @@ pub(super) fn consensus(
             entries => Some(entries),
         },
         decoder: decoder(config),
-    }
-}
-
-pub(super) fn private_consensus(
-    config: &Config,
-    engine: &storage::Engine,
-    identity: Identity,
-) -> consensus::PrivateSettings {
-    let applies_before_sync = config.private().applies_before_sync;
-    consensus::PrivateSettings {
-        flush_gate: applies_before_sync.then(|| engine.flush_gate().clone()),
-        turns: turns(config, identity),
+        applies_before_sync: config.applies_before_sync,
         memory_bytes: config.memory.total_bytes,
     }
 }
 
-fn turns(config: &Config, identity: Identity) -> Option<Turns> {
-    let prefixes = config.private().turn_prefixes.clone();
+pub(super) fn turns(config: &Config, identity: Identity) -> Option<Turns> {
+    let prefixes = config.turn_prefixes.clone();
     if prefixes.is_empty() {
         return None;
     }
@@ -171,6 +160,10 @@ pub(super) fn rpc(config: &Config) -> rpc::RpcSettings {
         max_learners: config.cluster.max_learners,
         slow_request: config.slow_request,
         traces: config.traces.clone(),
+        memory_bytes: config.memory.total_bytes,
+        faults: config.testing.faults.clone(),
+        has_eager_progress: config.has_eager_progress,
+        reports_health: config.reports_health,
     }
 }
 
@@ -191,16 +184,6 @@ pub(super) fn auto_compaction(config: &Config) -> auto_compact::Mode {
         Some(AutoCompaction::Periodic(period)) => auto_compact::Mode::Periodic(period),
         Some(AutoCompaction::Revision(count)) => auto_compact::Mode::Revision(count),
     }
-}
-
-pub(super) fn faults(config: &Config) -> Option<(rpc::FaultSettings, rpc::faults::FaultPlan)> {
-    let chaos_seed = config.testing.chaos_seed;
-    config.testing.has_faults.then(|| {
-        (
-            rpc::FaultSettings { chaos_seed },
-            config.private().fault_plan.clone(),
-        )
-    })
 }
 
 /// The files whose expiry would break connections. Nobody verifies those of `--auto-tls`.

@@ -17,17 +17,17 @@ use super::wire_types;
 const BUFFER_BYTES: usize = 1 << 10;
 
 /// The largest message that gRPC libraries accept and etcd sends (LIM-4).
-pub const MAX_MESSAGE_BYTES: usize = i32::MAX as usize;
+pub(crate) const MAX_MESSAGE_BYTES: usize = i32::MAX as usize;
 
 /// The start of the error text for an oversized message. The size and the limit are appended.
-pub const TOO_LARGE: &str = "trying to send message larger than max";
+pub(crate) const TOO_LARGE: &str = "trying to send message larger than max";
 
 /// Messages that are ready together are sent in frames of about this size (tonic's default).
 const FRAME_BYTES: usize = 32 << 10;
 
 /// A stateless codec for tonic. The same type is also the encoder and the decoder.
 #[derive(Default)]
-pub struct Codec<Encode, Decode>(PhantomData<(Encode, Decode)>);
+pub(crate) struct Codec<Encode, Decode>(PhantomData<(Encode, Decode)>);
 
 impl<Encode, Decode> tonic::codec::Codec for Codec<Encode, Decode>
 where
@@ -86,7 +86,7 @@ impl<Encode, Decode: Message + Name + Default> tonic::codec::Decoder for Codec<E
 }
 
 /// The decoding errors that clients can tell apart.
-pub enum DecodeFailure {
+pub(crate) enum DecodeFailure {
     TooDeep,
     NotUtf8,
     Malformed,
@@ -106,7 +106,7 @@ impl From<DecodeError> for DecodeFailure {
 
 /// Decodes a message. On failure, drops the fields with a wrong wire type and tries again. Every
 /// failure is retried, because prost does not expose the kind of an error.
-pub fn decode<M: Message + Name + Default>(encoded: Bytes) -> Result<M, DecodeError> {
+pub(crate) fn decode<M: Message + Name + Default>(encoded: Bytes) -> Result<M, DecodeError> {
     M::decode(encoded.clone()).or_else(|error| {
         let repaired = wire_types::repair(&M::full_name(), &encoded).map(Bytes::from);
         repaired

@@ -18,7 +18,7 @@ enum Shape {
 }
 
 /// Whether decoding `encoded` as an `M` takes less than a millisecond.
-pub fn is_quick_to_decode<M: Name>(encoded: &[u8]) -> bool {
+pub(crate) fn is_quick_to_decode<M: Name>(encoded: &[u8]) -> bool {
     let mut fields_left = QUICK_FIELDS;
     match M::NAME {
         // A field takes at least two bytes, so this message has at most `QUICK_FIELDS` fields.

@@ -135,9 +135,6 @@ macro_rules! with_methods {
                 Unary "Locks" => locks: Console, audit Read, console Read, [];
                 Unary "SlowCalls" => slow_calls: Console, audit Read, console Read, [];
             }
-            "stele.damage.Console" console {
-                Unary "Damage" => damage: Console, audit Read, console Read, [];
-            }
             // Root only. A server without `--stele-faults` says first that it lacks the service.
             "stele.faults.Faults" faults {
                 Unary "AddRule" => add_rule: InMethod, audit Admin, console Never, ["stele/fault/add"];

@@ -6,8 +6,8 @@
 //! `DeleteRangeResponse.prev_kvs` and `WatchResponse.events`. An empty `prev_kv` means none, since
 //! a record is never empty.
 
-pub mod codec;
-pub mod cost;
+pub(crate) mod codec;
+pub(crate) mod cost;
 mod decoded_size;
 mod field_tree;
 pub(crate) mod fields;
@@ -22,7 +22,7 @@ use prost_reflect::DescriptorPool;
 
 pub(crate) use decoded_size::decoded_bytes;
 pub(crate) use field_tree::field_tree;
-pub use json_member::JsonMember;
+pub(crate) use json_member::JsonMember;
 pub(crate) use methods::with_methods;
 
 /// Includes one generated package. `$set` is its output folder, such as `server` or `client`.
@@ -34,71 +34,64 @@ macro_rules! package {
 
 /// Keys, values and events: the stored format.
 #[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
-pub mod mvccpb {
+pub(crate) mod mvccpb {
     package!("server", "mvccpb");
 }
 
 /// Users, roles and permissions.
 #[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
-pub mod authpb {
+pub(crate) mod authpb {
     package!("server", "authpb");
 }
 
 /// The main API: KV, Watch, Lease, Cluster, Maintenance, Auth.
 #[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
-pub mod etcdserverpb {
+pub(crate) mod etcdserverpb {
     package!("server", "etcdserverpb");
 }
 
 /// The lock service.
-#[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
-pub mod v3lockpb {
+#[allow(unreachable_pub, clippy::all, clippy::pedantic, unused_qualifications)]
+pub(crate) mod v3lockpb {
     package!("server", "v3lockpb");
 }
 
 /// The election service.
-#[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
-pub mod v3electionpb {
+#[allow(unreachable_pub, clippy::all, clippy::pedantic, unused_qualifications)]
+pub(crate) mod v3electionpb {
     package!("server", "v3electionpb");
 }
 
 /// The commands in the raft log.
-#[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
-pub mod command {
+#[allow(unreachable_pub, clippy::all, clippy::pedantic, unused_qualifications)]
+pub(crate) mod command {
     package!("server", "stele");
 
     /// Our own service for the sizes and quotas of prefixes.
-    pub mod space {
+    pub(crate) mod space {
         package!("server", "stele.space");
     }
 
     /// Our own service for hot keys and failed compares.
-    pub mod contention {
+    pub(crate) mod contention {
         package!("server", "stele.contention");
     }
 
     /// The private service of the web console.
-    pub mod console {
+    pub(crate) mod console {
         package!("server", "stele.console");
     }
 
     /// Faults and resets for tests of clients.
-    pub mod faults {
+    pub(crate) mod faults {
         package!("server", "stele.faults");
     }
 }
-pub use command::{console, contention, faults, space};
-
-/// The console's call for damaged members. Only its messages are used.
-#[allow(unused, unreachable_pub, unused_qualifications)]
-#[allow(clippy::all, clippy::pedantic)]
-pub(crate) mod damage {
-    package!("server", "stele.damage");
-}
+pub(crate) use command::{console, contention, faults, space};
 
 /// The service between members: messages, client and server trait.
-#[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
-pub mod peer {
+#[allow(unreachable_pub, clippy::all, clippy::pedantic, unused_qualifications)]
+pub(crate) mod peer {
     package!("peer", "stele.peer");
 }
 
@@ -142,15 +135,18 @@ pub mod client {
 }
 
 /// The public descriptors (an encoded `FileDescriptorSet`), for reflection.
+#[doc(hidden)]
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// The descriptors of the health service.
-pub const HEALTH_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/health.bin"));
+pub(crate) const HEALTH_DESCRIPTORS: &[u8] =
+    include_bytes!(concat!(env!("OUT_DIR"), "/health.bin"));
 
 /// The descriptors of the service for faults.
-pub const FAULT_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/faults.bin"));
+pub(crate) const FAULT_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/faults.bin"));
 
 /// The decoded descriptors of all services on the client port.
+#[doc(hidden)]
 pub static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let console = include_bytes!(concat!(env!("OUT_DIR"), "/console.bin"));
     let all = [DESCRIPTORS, HEALTH_DESCRIPTORS, FAULT_DESCRIPTORS, console].concat();

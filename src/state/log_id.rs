@@ -1,7 +1,4 @@
 //! A place in the raft log.
-//!
-//! Released functions and fields have the pair `(index, term)` in their signatures. They convert
-//! from and to [`LogId`] at once, and nothing else uses the pair.
 
 use std::fmt;
 
@@ -22,14 +19,10 @@ impl fmt::Display for LogId {
     }
 }
 
+/// Keeps the tables of the unit tests short.
+#[cfg(test)]
 impl From<(u64, u64)> for LogId {
     fn from((index, term): (u64, u64)) -> LogId {
         LogId { index, term }
-    }
-}
-
-impl From<LogId> for (u64, u64) {
-    fn from(id: LogId) -> (u64, u64) {
-        (id.index, id.term)
     }
 }

@@ -14,10 +14,10 @@
 //!
 //! [`log_id`] names the entry of the raft log up to which a state is applied.
 
-pub mod auth;
-pub mod lease;
-pub mod log_id;
-pub mod machine;
-pub mod mvcc;
-pub mod storage;
-pub mod watch;
+pub(crate) mod auth;
+pub(crate) mod lease;
+pub(crate) mod log_id;
+pub(crate) mod machine;
+pub(crate) mod mvcc;
+pub(crate) mod storage;
+pub(crate) mod watch;

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rand::Rng as _;
-use stele::formats::snapshot::{self, SnapshotFile};
+use stele::internals::machine::{Contents, Machine};
+use stele::internals::snapshot::{self, SnapshotFile};
+use stele::internals::storage::{Engine, Settings};
 use stele::proto::client::etcdserverpb::{
     AuthUserAddRequest, CompactionRequest, HashKvRequest, LeaseGrantRequest, LeaseRevokeRequest,
     SnapshotRequest, StatusRequest,
 };
-use stele::state::machine::{Contents, Machine};
-use stele::state::storage::{Engine, Settings};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::Status;

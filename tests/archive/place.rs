@@ -5,7 +5,7 @@ use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use stele::formats::snapshot::{self, SnapshotFile};
+use stele::internals::snapshot::{self, SnapshotFile};
 use stele::proto::client::etcdserverpb::HashKvRequest;
 use tempfile::TempDir;
 

@@ -40,7 +40,7 @@ pub struct Gateway {
 
 /// Maps a gRPC path to its method and its gateway path.
 static METHODS: LazyLock<HashMap<String, (MethodDescriptor, &'static str)>> = LazyLock::new(|| {
-    let pool = DescriptorPool::decode(stele::proto::DESCRIPTORS).expect("descriptors");
+    let pool = DescriptorPool::decode(stele::internals::proto::DESCRIPTORS).expect("descriptors");
     let table = include_str!("../data/api.tsv");
     let path = |name: &str| {
         let mut rows = table

@@ -44,7 +44,7 @@ fn beside(peers: [MockPeer; 2]) -> (Server, TempDir) {
     let hash = fs::read(dir.path().join("hash.json")).unwrap();
     let hash = serde_json::from_slice::<Value>(&hash).unwrap()[0]["HashKV"].take();
     let ids = ["m1", "m2", "m3"].map(|name| {
-        let log = stele::formats::wal::metadata(&dir.path().join(name).join("member/wal"));
+        let log = stele::internals::wal::metadata(&dir.path().join(name).join("member/wal"));
         (name, log.unwrap().unwrap())
     });
     for (name, peer) in ["m1:1", "m3:1"].into_iter().zip(peers) {

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use stele::formats::wal::{HardState, WalReader};
+use stele::internals::wal::{HardState, WalReader};
 
 #[cfg(feature = "failpoints")]
 use crate::refusal;

@@ -30,11 +30,11 @@ use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
+use stele::internals::storage::data_dir::FORMAT_VERSION;
 use stele::proto::client::etcdserverpb::{
     AuthDisableRequest, HashKvRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest,
 };
 use stele::proto::client::mvccpb::KeyValue;
-use stele::state::storage::data_dir::FORMAT_VERSION;
 use support::child::Command;
 use support::process::{Program, Server, Settings};
 use support::requests::get_request;
@@ -76,7 +76,7 @@ async fn a_server_has_everything_and_can_write() {
 #[tokio::test]
 async fn an_upgrade_that_ended_after_its_first_step_is_finished() {
     let mut server = unpack("format-1");
-    drop(stele::state::storage::open_data_dir(&server.data_dir()).unwrap());
+    drop(stele::internals::storage::open_data_dir(&server.data_dir()).unwrap());
     tool(&server, &["inspect"], &["check"]);
     server.restart().await;
     check_contents(&server).await;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
-use stele::net::h2::{Limits, Session, Violation};
+use stele::internals::h2::{Limits, Session, Violation};
 use tokio::time::Instant;
 
 use crate::frames::{self, DATA, END_STREAM, Frame, MAX_PAYLOAD_BYTES};
@@ -207,7 +207,7 @@ impl Client {
     }
 
     #[track_caller]
-    pub(crate) fn assert_is_sent_away(&self, code: stele::net::h2::ErrorCode) {
+    pub(crate) fn assert_is_sent_away(&self, code: stele::internals::h2::ErrorCode) {
         assert_eq!(self.violation.map(|violation| violation.code), Some(code));
         assert_eq!(self.go_aways.last().map(|last| last.1), Some(code as u32));
     }

@@ -1,7 +1,7 @@
 //! Tests with well-behaved clients: header fields, flow control, fairness between streams, timers
 //! and the graceful stop.
 
-use stele::net::h2::{End, ErrorCode, Limits};
+use stele::internals::h2::{End, ErrorCode, Limits};
 
 use crate::client::{Client, WIDE};
 use crate::frames::{self, DATA, END_STREAM, frame, post, window_update};
@@ -150,8 +150,7 @@ fn a_panic_ends_only_its_call() {
     }
     client.wait(1);
     assert_eq!(client.finished, [other]);
-    assert_eq!(client.seen().ends, [End::Finished; 2]);
-    assert_eq!(client.seen().panics, 1);
+    assert_eq!(client.seen().ends, [End::Panicked, End::Finished]);
 }
 
 #[test]

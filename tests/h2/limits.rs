@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use stele::net::h2::{End, ErrorCode, Limits, RequestBudget};
+use stele::internals::h2::{End, ErrorCode, Limits, RequestBudget};
 
 use crate::client::{Client, WIDE};
 use crate::frames::{self, DATA, END_STREAM, HEADERS, PING, frame, headers, post, window_update};

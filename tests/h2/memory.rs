@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use stele::net::h2::{Limits, RequestBudget};
+use stele::internals::h2::{Limits, RequestBudget};
 
 use crate::client::{Client, WIDE};
 use crate::frames::{DATA, frame};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{Rng as _, SeedableRng as _};
-use stele::net::h2::{Head, HeaderDecoder, Limits};
+use stele::internals::h2::{Head, HeaderDecoder, Limits};
 
 use crate::client::{Client, WIDE};
 use crate::frames::{self, INITIAL_WINDOW_SIZE, frame, post, setting, window_update};

@@ -19,7 +19,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use stele::net::h2::{End, Head, RequestBudget, STALL_LIMIT, Service, Stream};
+use stele::internals::h2::{End, Head, RequestBudget, STALL_LIMIT, Service, Stream};
 use tokio::time::Instant;
 
 #[derive(Clone, Default)]
@@ -29,7 +29,6 @@ pub(crate) struct TestService(pub(crate) Arc<Mutex<Seen>>);
 pub(crate) struct Seen {
     pub(crate) opened: usize,
     pub(crate) polls: usize,
-    pub(crate) panics: usize,
     pub(crate) ends: Vec<End>,
     pub(crate) limits: Vec<&'static str>,
     pub(crate) budget: Option<Arc<RequestBudget>>,
@@ -146,10 +145,6 @@ impl Service for TestService {
 
     fn close(&mut self, _: TestCall, end: End) {
         self.0.lock().ends.push(end);
-    }
-
-    fn report_panic(&mut self, _: &mut TestCall) {
-        self.0.lock().panics += 1;
     }
 
     fn report_limit(&mut self, reason: &'static str) {

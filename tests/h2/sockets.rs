@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use stele::net::h2::{self, ConnectionError, End, Exchange, Head, Limits, Service, Stream};
+use stele::internals::h2::{self, ConnectionError, End, Exchange, Head, Limits, Service, Stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 use tokio::task::JoinSet;
 
@@ -130,11 +130,12 @@ async fn a_connection_that_runs_out_of_records_finishes_its_calls_and_closes() {
     let limits = Limits {
         // This limit applies only when the server stops.
         drain_limit: Duration::ZERO,
+        max_records: 10,
         ..Limits::default()
     };
     let (near, far) = duplex(10_000);
     let service = TestService::default();
-    let server = tokio::spawn(h2::serve_records(far, &[], service, limits, 10, pending()));
+    let server = tokio::spawn(h2::serve(far, &[], service, limits, pending()));
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
     let (mut client, connection) = handshake.await.unwrap();
     tokio::spawn(connection);

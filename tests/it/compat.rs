@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use stele::config::{self, Config};
+use stele::internals::config::{self, Config};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Request};
@@ -370,7 +370,7 @@ async fn metrics(server: &Target) -> Section {
     let typed = typed.filter_map(|line| line.split(' ').next());
     let mut names: BTreeSet<String> = typed.map(str::to_owned).collect();
     // Add the registered names, because a scrape omits metrics that have no samples yet.
-    names.extend(stele::metrics::names().map(str::to_owned));
+    names.extend(stele::internals::metrics::names().map(str::to_owned));
     let rows = rows(METRICS).filter(|row| !METRICS_OF_OTHERS.contains(&row[1]));
     let rows = rows.map(|row| Row {
         name: row[1].to_owned(),

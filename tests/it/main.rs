@@ -9,14 +9,12 @@ mod certainty;
 mod commands;
 mod compat;
 mod coverage;
-mod first_release;
 #[path = "../support/frames.rs"]
 #[allow(dead_code, reason = "other test binaries share the file")]
 mod frames;
 mod open_methods;
 mod promotion;
 mod protocols;
-mod released;
 mod run;
 mod script;
 mod session;

@@ -4,7 +4,7 @@
 
 use http::uri::PathAndQuery;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
-use stele::proto::POOL;
+use stele::internals::proto::POOL;
 use stele::proto::client::etcdserverpb::WatchResponse;
 use tonic::client::Grpc;
 use tonic::{Request, Status};
@@ -26,7 +26,6 @@ const OPEN_TO_ANYBODY: &[&str] = &[
 /// user may read. `Fields` decodes a value that the caller sends.
 const OPEN_TO_USERS: &[&str] = &[
     "Cluster.MemberList",
-    "Console.Damage",
     "Console.Fields",
     "Console.Health",
     "Console.Locks",

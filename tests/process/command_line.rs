@@ -97,7 +97,10 @@ fn help_shows_no_password_from_the_environment() {
 fn both_versions_are_printed() {
     for line in ["version", "--version"] {
         let text = stele(line).1.to_lowercase();
-        assert!(text.contains(stele::node::SERVER_VERSION), "{text}");
+        assert!(
+            text.contains(stele::internals::node::SERVER_VERSION),
+            "{text}"
+        );
         let own = format!("\nstele version: {}\n", env!("CARGO_PKG_VERSION"));
         assert!(text.ends_with(&own), "{text}");
     }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use stele::config::{self, Action};
+use stele::internals::config::{self, Action};
 
 /// Up to 3.5.6, etcd's image kept its data in `/NAME.etcd`. This name leads to a temporary folder.
 #[test]

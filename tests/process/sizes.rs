@@ -13,15 +13,15 @@ use std::time::Instant;
 
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use stele::proto::etcdserverpb::request_op::Request;
-use stele::proto::etcdserverpb::{
+use stele::internals::machine::{Body, Command, Machine};
+use stele::internals::mvcc::{FoundChange, ReadError, Reads as _, Store, prefix_range};
+use stele::internals::proto::etcdserverpb::request_op::Request;
+use stele::internals::proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     RequestOp, TxnRequest,
 };
-use stele::proto::space::Usage;
-use stele::state::machine::{Body, Command, Machine};
-use stele::state::mvcc::{FoundChange, ReadError, Reads as _, Store, prefix_range};
-use stele::state::storage::{Engine, Settings};
+use stele::internals::proto::space::Usage;
+use stele::internals::storage::{Engine, Settings};
 
 use crate::support::settings::{random, seed, setting};
 
@@ -45,7 +45,7 @@ impl Member {
     }
 
     fn apply(&mut self, request: impl Into<Body>) {
-        let (index, body) = (self.machine.applied().0 + 1, Some(request.into()));
+        let (index, body) = (self.machine.last_applied().index + 1, Some(request.into()));
         let command = Command { header: None, body };
         self.machine.apply(index, 1, &command).unwrap().unwrap();
         if index.is_multiple_of(16) {
@@ -186,11 +186,11 @@ fn sizes_equal_a_full_scan() {
             drop(member);
             member = Member::open(&path);
         } else if round == 2 {
-            let (copy, applied) = (dir.path().join("copy"), member.machine.applied());
+            let (copy, applied) = (dir.path().join("copy"), member.machine.last_applied());
             member.engine.checkpoint(&copy).unwrap();
             path = dir.path().join(round.to_string());
             member = Member::open(&path);
-            member.machine.install(&copy, applied).unwrap();
+            member.machine.install_snapshot(&copy, applied).unwrap();
         }
         member.check(random, keys);
     }

@@ -37,7 +37,7 @@ replace_jemalloc() {
 # sanitized_cargo COMMAND [ARGUMENT]...: the stable compiler ships the sanitizer, but its option is unstable.
 # With --target, build scripts and macros are compiled without it.
 sanitized_cargo() {
-    RUSTC_BOOTSTRAP=1 scripts/cargo.sh "$1" --locked --profile quick --features failpoints,internals \
+    RUSTC_BOOTSTRAP=1 scripts/cargo.sh "$1" --locked --profile quick --features failpoints \
         --target "$host" --target-dir "$target" \
         --config "target.$host.rustflags=['-Zsanitizer=address', '-Cforce-frame-pointers=yes']" \
         --config profile.quick.opt-level=1 \

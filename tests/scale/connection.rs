@@ -8,7 +8,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use anyhow::{Result, bail, ensure};
-use stele::net::h2::{Head, HeaderDecoder};
+use stele::internals::h2::{Head, HeaderDecoder};
 
 use crate::frames::{self, ACK, END_HEADERS, END_STREAM, Frame};
 use crate::support::wait::PATIENCE;

@@ -1,13 +1,13 @@
 //! Builds transactions of any size, takes their responses apart, and checks refusals.
 
 use anyhow::{Result, bail, ensure};
+use stele::internals::storage::keys::prefix_end;
 use stele::proto::client::etcdserverpb::request_op::Request;
 use stele::proto::client::etcdserverpb::response_op::Response;
 use stele::proto::client::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RequestOp, TxnRequest, TxnResponse,
 };
-use stele::state::storage::keys::prefix_end;
 use tonic::{Code, Status};
 
 use crate::support::requests::{delete_request, put_request, txn_request};

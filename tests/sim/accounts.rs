@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
-use stele::proto::authpb::permission::Type;
-use stele::proto::authpb::{Permission, Role};
-use stele::proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
-use stele::state::auth::table::{StoredUser, name_as_text};
-use stele::state::auth::{Access, Denied, Permissions, ROOT};
-use stele::state::machine::command::{AuthChangeKind as Change, Body, Header};
+use stele::internals::auth::table::{StoredUser, name_as_text};
+use stele::internals::auth::{Access, Denied, Permissions, ROOT};
+use stele::internals::machine::command::{AuthChangeKind as Change, Body, Header};
+use stele::internals::proto::authpb::permission::Type;
+use stele::internals::proto::authpb::{Permission, Role};
+use stele::internals::proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
 
 use super::clients::KEYS;
 use super::support::history::is_in_range;

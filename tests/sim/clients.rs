@@ -9,9 +9,9 @@ use bytes::Bytes;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
-use stele::state::auth::Access;
-use stele::state::machine::CommandError;
-use stele::state::machine::command::AuthChangeKind;
+use stele::internals::auth::Access;
+use stele::internals::machine::CommandError;
+use stele::internals::machine::command::AuthChangeKind;
 
 use super::accounts::Wanted;
 use super::oracle::Oracle;

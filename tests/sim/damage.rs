@@ -12,9 +12,9 @@
 use raft::eraftpb::{Message, MessageType};
 use rand::Rng as _;
 use rand::seq::IteratorRandom as _;
-use stele::cluster::consensus::ConsensusStartError;
-use stele::formats::wal::WalError;
-use stele::state::machine::command::MemberChangeKind;
+use stele::internals::consensus::ConsensusStartError;
+use stele::internals::machine::command::MemberChangeKind;
+use stele::internals::wal::WalError;
 
 use super::clock::MILLISECOND;
 use super::host::{Host, Life};
@@ -107,7 +107,7 @@ impl World {
         let fits = |peer: &&Life| {
             let machine = peer.stepped.machine();
             let members = machine.published().members();
-            let (applied_index, _) = machine.applied();
+            let applied_index = machine.last_applied().index;
             let lists_the_member = members.iter().any(|member| member.id == id);
             lists_the_member && applied_index >= min_index.max(1)
         };
@@ -116,7 +116,7 @@ impl World {
         let Some(peer) = peers.filter(fits).choose(&mut self.rng) else {
             return;
         };
-        let (engine, applied) = (peer.engine.clone(), peer.stepped.machine().applied());
+        let (engine, applied) = (peer.engine.clone(), peer.stepped.machine().last_applied());
         self.hosts[at].adopt(&engine);
         self.around.oracle.lock().counts.replaced_stores += 1;
         self.note(|| format!("member {id} gets a peer's store at {applied:?}"));

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use stele::formats::wal::{Directory, SegmentFile, WalSettings};
+use stele::internals::wal::{Directory, SegmentFile, WalSettings};
 
 const SECTOR_BYTES: usize = 512;
 

@@ -5,16 +5,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use stele::api::rpc::{Authorizer, Caller, ReadRefusal, guarded_read, renew_as_leader};
-use stele::cluster::consensus::{Consensus, ProposeError};
-use stele::proto::etcdserverpb::{
+use stele::internals::consensus::{Consensus, ProposeError};
+use stele::internals::lease::{Lessor, Renewal};
+use stele::internals::machine::command::{AuthChange, Login, Origin};
+use stele::internals::machine::{CommandError, Request};
+use stele::internals::mvcc::{ReadError, Store};
+use stele::internals::proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op, response_op,
 };
-use stele::state::lease::{Lessor, Renewal};
-use stele::state::machine::command::{AuthChange, Login, Origin};
-use stele::state::machine::{CommandError, Request};
-use stele::state::mvcc::{ReadError, Store};
+use stele::internals::rpc::{Authorizer, Caller, ReadRefusal, guarded_read, renew_as_leader};
 
 use super::Fault;
 use super::clients::{Answer, Asking, Op};
@@ -232,7 +232,7 @@ pub async fn renew(
     let status = consensus.status();
     if fault == Some(Fault::RenewUnconfirmed)
         && let (true, &[id]) = (status.is_leader, ids)
-        && let Some(renewals) = lessor.renew_all(status.term, &[id], clock.instant())
+        && let Some(renewals) = lessor.renew_in_term(status.term, &[id], || clock.instant())
         && let Renewal::Renewed { ttl_seconds, .. } = renewals[0]
     {
         return Ok(vec![ttl_seconds]);
@@ -269,6 +269,6 @@ fn op(request: request_op::Request) -> RequestOp {
     }
 }
 
-fn revision_of(header: Option<stele::proto::etcdserverpb::ResponseHeader>) -> i64 {
+fn revision_of(header: Option<stele::internals::proto::etcdserverpb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }

@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use stele::proto::authpb::Role;
-use stele::state::auth::table;
-use stele::state::storage::{Engine, StorageError};
+use stele::internals::LogId;
+use stele::internals::auth::table;
+use stele::internals::proto::authpb::Role;
+use stele::internals::storage::{Engine, StorageError};
 
 use super::accounts::USERS;
 use super::clients::{Client, Op};
@@ -82,7 +83,7 @@ impl World {
 
     fn compare_members(&self) -> Result<(), String> {
         let lives = self.hosts.iter().filter_map(|host| host.life.as_ref());
-        let first = lives.max_by_key(|life| life.stepped.machine().applied());
+        let first = lives.max_by_key(|life| life.stepped.machine().last_applied());
         let first = first.ok_or("no member is running")?;
         let members = first.stepped.machine().published().members();
         let expected = State::of(first)?;
@@ -141,7 +142,7 @@ impl World {
 /// The state on which all members must agree.
 #[derive(Debug, PartialEq)]
 struct State {
-    applied: (u64, u64),
+    applied: LogId,
     revision: i64,
     hash: u32,
     compacted: i64,
@@ -162,7 +163,7 @@ impl State {
         let members = machine.published().members();
         let members = members.iter().map(|member| (member.id, member.is_learner));
         Ok(State {
-            applied: machine.applied(),
+            applied: machine.last_applied(),
             revision: hash.revision,
             hash: hash.hash,
             compacted: hash.compact_revision,

@@ -12,10 +12,10 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 use futures_util::{FutureExt as _, StreamExt as _};
 use rand::Rng as _;
-use stele::api::rpc::renew_in_order;
-use stele::cluster::consensus::ProposeError;
-use stele::proto::etcdserverpb::LeaseGrantRequest;
-use stele::state::machine::command::Origin;
+use stele::internals::consensus::ProposeError;
+use stele::internals::machine::command::Origin;
+use stele::internals::proto::etcdserverpb::LeaseGrantRequest;
+use stele::internals::rpc::renew_in_order;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 

@@ -10,24 +10,27 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft::eraftpb::{Message, Snapshot, SnapshotMetadata};
-use stele::api::rpc::Authorizer;
-use stele::cluster::consensus::replica::conf_state;
-use stele::cluster::consensus::stepped::{MemberParts, Stepped};
-use stele::cluster::consensus::{
+use stele::internals;
+use stele::internals::LogId;
+use stele::internals::auth::Tokens;
+use stele::internals::consensus::MemberParts;
+use stele::internals::consensus::replica::conf_state;
+use stele::internals::consensus::stepped::Stepped;
+use stele::internals::consensus::{
     self, Consensus, ConsensusSettings, ConsensusStartError, Links, Peer, PeerInbox,
     SnapshotInstaller, SnapshotSource, Transport,
 };
-use stele::formats::entries::EntryDecoder;
-use stele::formats::wal::{self, Directory as _, Wal};
-use stele::internals;
-use stele::proto::etcdserverpb::Member;
-use stele::state::auth::Tokens;
-use stele::state::lease::Lessor;
-use stele::state::machine::members::{self, Identity};
-use stele::state::machine::{Conf, Effects, Machine, Published};
-use stele::state::mvcc::Store;
-use stele::state::storage::{self, Engine, StorageError};
-use stele::state::watch::{CatchUpScheduler, Hub};
+use stele::internals::entries::EntryDecoder;
+use stele::internals::lease::Lessor;
+use stele::internals::machine::members::{self, Identity};
+use stele::internals::machine::{Conf, Effects, Machine, Published};
+use stele::internals::mvcc::Store;
+use stele::internals::proto::etcdserverpb::Member;
+use stele::internals::rpc::Authorizer;
+use stele::internals::storage::{self, Engine, StorageError};
+use stele::internals::wal::Losses;
+use stele::internals::wal::{self, Directory as _, Wal};
+use stele::internals::watch::{CatchUpScheduler, Hub};
 
 use super::Fault;
 use super::clock::{Clock, MILLISECOND};
@@ -109,7 +112,7 @@ pub struct Life {
 /// The metadata for a snapshot of the current state.
 #[derive(Default)]
 struct Summary {
-    applied: (u64, u64),
+    applied: LogId,
     conf: Conf,
 }
 
@@ -234,7 +237,7 @@ impl Host {
             .accounts
             .forgot(self.id, around.clock.now());
         let summary = Arc::new(Mutex::new(Summary {
-            applied: machine.applied(),
+            applied: machine.last_applied(),
             conf: machine.conf(),
         }));
         let outgoing = Arc::new(Mutex::new(Vec::new()));
@@ -264,14 +267,24 @@ impl Host {
             entries_per_flush: self.entries_per_flush,
             catch_up_entries: self.catch_up_entries,
             decoder: EntryDecoder::default(),
+            applies_before_sync: self.applies_early,
+            memory_bytes: None,
         };
         let (inbox, events) = consensus::inbox();
-        let log =
-            internals::open_log_strictly(&settings, &self.disk.wal_settings(), &machine, &engine)?;
+        let log = consensus::open_log(
+            &settings,
+            &self.disk.wal_settings(),
+            &machine,
+            &engine,
+            0,
+            Losses::Refused,
+        )?;
         self.disk.complete();
         self.is_adopting = false;
         let parts = MemberParts {
             machine,
+            engine: engine.clone(),
+            turns: None,
             log: log.clone(),
             events,
             links,
@@ -294,10 +307,7 @@ impl Host {
                 config.read_only_option = raft::ReadOnlyOption::LeaseBased;
             }
         };
-        let (consensus, stepped) = match self.applies_early {
-            true => internals::start_applying_early(&settings, parts, &engine, configure)?,
-            false => Stepped::start(&settings, parts, configure)?,
-        };
+        let (consensus, stepped) = Stepped::start(&settings, parts, configure)?;
         let authorizer = Authorizer::new(published, tokens, consensus.clone());
         self.life = Some(Life {
             authorizer: Arc::new(authorizer),
@@ -355,7 +365,7 @@ impl Life {
         self.stepped.apply();
         let machine = self.stepped.machine();
         let mut summary = self.summary.lock();
-        summary.applied = machine.applied();
+        summary.applied = machine.last_applied();
         if summary.conf != machine.conf() {
             summary.conf = machine.conf();
         }
@@ -431,10 +441,11 @@ impl SnapshotSource for Source {
         *count += 1;
         let dir = self.around.transfers.join(count.to_string());
         self.engine.checkpoint(&dir).unwrap();
-        assert!(summary.applied.0 >= current.index.max(truncated));
+        assert!(summary.applied.index >= current.index.max(truncated));
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = summary.applied;
+        metadata.index = summary.applied.index;
+        metadata.term = summary.applied.term;
         metadata.set_conf_state(conf_state(&summary.conf));
         snapshot.data = count.to_string().into_bytes().into();
         Some(snapshot)
@@ -448,6 +459,6 @@ impl SnapshotInstaller for Installer {
     fn install(&mut self, machine: &mut Machine, snapshot: &Snapshot) -> Result<(), StorageError> {
         let number = String::from_utf8(snapshot.data.to_vec()).unwrap();
         let metadata = snapshot.get_metadata();
-        machine.install(&self.0.join(number), (metadata.index, metadata.term))
+        machine.install_snapshot(&self.0.join(number), LogId::from(metadata))
     }
 }

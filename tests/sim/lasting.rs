@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use rand::Rng as _;
 use rand::seq::SliceRandom as _;
-use stele::state::auth::ROOT;
+use stele::internals::auth::ROOT;
 
 use super::clients::{Client, KEYS, Op};
 use super::clock::{MILLISECOND, SECOND};

@@ -5,8 +5,8 @@
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use stele::formats::wal::{Entry, HardState, Metadata, Wal, WalError};
-use stele::internals::open_wal_strictly;
+use stele::internals::LogId;
+use stele::internals::wal::{Entry, HardState, Losses, Metadata, Wal, WalError};
 
 use super::disk::Disk;
 use super::seeds;
@@ -22,7 +22,7 @@ const OWNER: Metadata = Metadata {
 /// The contents of a log.
 #[derive(Clone, Default, PartialEq)]
 struct Model {
-    base: (u64, u64),
+    base: LogId,
     entries: Vec<Entry>,
     hard_state: HardState,
 }
@@ -45,15 +45,21 @@ fn a_crash_or_a_full_disk_leaves_all_of_a_write_or_none() {
             disk.fail_after(rng.random_range(0..10));
             if model.write(&wal, rng).is_err() {
                 assert!(matches!(
-                    wal.write(None, &[], None),
+                    wal.persist(None, &[], None),
                     Err(WalError::FailedBefore)
                 ));
             }
             // A second crash interrupts the log's recovery from the first crash.
             for _ in 0..rng.random_range(1..3) {
                 disk.crash(rng);
-                let history = model.base.0 - acknowledged.base.0;
-                let opened = open_wal_strictly(&settings, OWNER.member_id, model.base.0, history);
+                let history = model.base.index - acknowledged.base.index;
+                let opened = Wal::open(
+                    &settings,
+                    OWNER.member_id,
+                    model.base.index,
+                    history,
+                    Losses::Refused,
+                );
                 wal = opened
                     .unwrap_or_else(|error| panic!("seed {seed}: {error}"))
                     .unwrap();
@@ -71,7 +77,7 @@ impl Model {
         Model {
             base,
             entries: wal
-                .read(base.0 + 1, wal.last_index() + 1, u64::MAX)
+                .read(base.index + 1, wal.last_index() + 1, u64::MAX)
                 .unwrap(),
             hard_state: wal.hard_state(),
         }
@@ -81,9 +87,10 @@ impl Model {
     fn write(&mut self, wal: &Wal, rng: &mut StdRng) -> Result<(), WalError> {
         self.hard_state.term += 1;
         let term = self.hard_state.term;
-        let snapshot = rng
-            .random_ratio(1, 15)
-            .then(|| (self.base.0 + rng.random_range(1..20), term));
+        let snapshot = rng.random_ratio(1, 15).then(|| LogId {
+            index: self.base.index + rng.random_range(1..20),
+            term,
+        });
         if let Some(snapshot) = snapshot {
             (self.base, self.entries) = (snapshot, Vec::new());
         } else if rng.random_ratio(1, 5) {
@@ -94,13 +101,13 @@ impl Model {
         for _ in 0..rng.random_range(1..5) {
             let max_bytes = [20, 2000][rng.random_range(0..2)];
             self.entries.push(Entry {
-                index: self.base.0 + self.entries.len() as u64 + 1,
+                index: self.base.index + self.entries.len() as u64 + 1,
                 term,
                 data: vec![rng.random_range(0..4); rng.random_range(0..max_bytes)].into(),
                 ..Entry::default()
             });
         }
-        wal.write(
+        wal.persist(
             snapshot,
             &self.entries[kept..],
             Some(self.hard_state.clone()),
@@ -110,9 +117,9 @@ impl Model {
     fn trim(&mut self, wal: &Wal, rng: &mut StdRng) {
         let count = rng.random_range(self.entries.len().saturating_sub(10)..=self.entries.len());
         if let Some(last) = self.entries.drain(..count).next_back() {
-            self.base = (last.index, last.term);
+            self.base = LogId::from(&last);
         }
-        wal.trim(self.base.0);
+        wal.trim(self.base.index);
         wal.purge().unwrap();
     }
 }

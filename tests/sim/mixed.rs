@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::{Message, MessageType};
-use stele::state::machine::command::{MemberChange, MemberChangeKind as Kind};
+use stele::internals::machine::command::{MemberChange, MemberChangeKind as Kind};
 
 /// Half of the seeds have members of both kinds. In half of these mixed clusters, the members that
 /// behave like etcd are the majority.

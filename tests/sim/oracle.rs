@@ -10,14 +10,14 @@ use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use stele::formats::entries::{EntryDecoder, proposal_id};
-use stele::formats::wal::Wal;
+use stele::internals::auth::Permissions;
+use stele::internals::entries::{EntryDecoder, proposal_id};
+use stele::internals::machine::command::Body;
+use stele::internals::machine::members::FIRST_ENTRY;
+use stele::internals::machine::{Effects, LeaseChange};
+use stele::internals::mvcc::{EventKind, RevisionEvents};
+use stele::internals::wal::Wal;
 use stele::proto::client::mvccpb;
-use stele::state::auth::Permissions;
-use stele::state::machine::command::Body;
-use stele::state::machine::members::FIRST_APPLIED;
-use stele::state::machine::{Effects, LeaseChange};
-use stele::state::mvcc::{EventKind, RevisionEvents};
 
 use super::accounts::Accounts;
 use super::clock::SECOND;
@@ -155,7 +155,7 @@ impl Oracle {
         if applied_index <= self.entry {
             return;
         }
-        let first = self.entry.max(FIRST_APPLIED.0) + 1;
+        let first = self.entry.max(FIRST_ENTRY.index) + 1;
         self.entry = applied_index;
         for index in first..=applied_index {
             let entry = self.entry_of(log, index);

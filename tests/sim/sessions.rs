@@ -7,17 +7,17 @@ use bytes::Bytes;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
-use stele::api::rpc::Caller;
-use stele::proto::authpb::{Permission, permission::Type};
-use stele::proto::etcdserverpb::{
+use stele::internals::auth::{Access, Denied, ROOT};
+use stele::internals::machine::CommandError;
+use stele::internals::machine::command::AuthChangeKind as Change;
+use stele::internals::proto::authpb::{Permission, permission::Type};
+use stele::internals::proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
     AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
     AuthUserRevokeRoleRequest,
 };
-use stele::state::auth::{Access, Denied, ROOT};
-use stele::state::machine::CommandError;
-use stele::state::machine::command::AuthChangeKind as Change;
+use stele::internals::rpc::Caller;
 
 use super::accounts::{ROLES, State, Token, USERS};
 use super::clients::{Answer, InFlight, Op};

@@ -5,12 +5,12 @@
 
 use raft::eraftpb::{Message, MessageType};
 use rand::Rng as _;
-use stele::cluster::chores::expire_leases::counting_term;
-use stele::formats::entries::EntryDecoder;
 use stele::internals;
-use stele::proto::etcdserverpb::{LeaseRevokeRequest, Member};
-use stele::state::machine::command::{AuthChangeKind, Body, LeaseExpiry, Origin, Publish};
-use stele::state::machine::version::Version;
+use stele::internals::chores::expire_leases::counting_term;
+use stele::internals::entries::EntryDecoder;
+use stele::internals::machine::command::{AuthChangeKind, Body, LeaseExpiry, Origin, Publish};
+use stele::internals::machine::version::Version;
+use stele::internals::proto::etcdserverpb::{LeaseRevokeRequest, Member};
 
 use super::Fault;
 use super::clock::{MILLISECOND, SECOND};
@@ -37,8 +37,8 @@ impl World {
                 let known = life
                     .stepped
                     .machine()
-                    .applied()
-                    .0
+                    .last_applied()
+                    .index
                     .min(life.log.hard_state().commit);
                 host.known_index = host.known_index.max(known);
                 life.stepped.report_persisted();
@@ -47,16 +47,14 @@ impl World {
             Event::Apply(..) if host.applies_from > self.around.clock.now() => {
                 self.plan(50 * MILLISECOND, event);
             }
-            Event::Apply(..)
-                if internals::is_installing(&life.stepped) && life.is_ahead_of_log() =>
-            {
+            Event::Apply(..) if life.stepped.is_installing() && life.is_ahead_of_log() => {
                 self.plan(5 * MILLISECOND, event);
             }
             Event::Apply(..) => {
                 life.is_apply_planned = false;
                 life.apply();
-                let applied = life.stepped.machine().applied();
-                self.mix(applied.0);
+                let applied = life.stepped.machine().last_applied();
+                self.mix(applied.index);
                 self.note(|| format!("member {number} has applied up to {applied:?}"));
             }
             Event::Flushed(..) if life.is_ahead_of_log() => {
@@ -75,7 +73,7 @@ impl World {
             Event::Leave(..) => self.leave(at),
             Event::Chore(..) => self.chore(at),
             Event::Unreachable(_, _, peer) => life.inbox.unreachable(peer),
-            Event::Gone(_, _, peer) => internals::peer_gone(&life.inbox, peer),
+            Event::Gone(_, _, peer) => life.inbox.gone(peer),
             Event::SnapshotSent { peer, is_ok, .. } => {
                 life.inbox.snapshot_sent(peer, is_ok);
                 self.note(|| format!("the state of {number} has come to {peer}: {is_ok}"));

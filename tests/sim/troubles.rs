@@ -4,9 +4,9 @@ use std::task::{Context, Poll, Waker};
 
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use stele::proto::etcdserverpb::Member;
-use stele::state::machine::command::{MemberChange, MemberChangeKind, Origin};
-use stele::state::machine::members;
+use stele::internals::machine::command::{MemberChange, MemberChangeKind, Origin};
+use stele::internals::machine::members;
+use stele::internals::proto::etcdserverpb::Member;
 
 use super::clock::{MILLISECOND, SECOND};
 use super::damage::Loss;

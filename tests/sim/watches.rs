@@ -7,8 +7,8 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use prost::Message as _;
-use stele::state::mvcc::Store;
-use stele::state::watch::{Body, CreateRequest, Hub, Responses, StreamHandle};
+use stele::internals::mvcc::Store;
+use stele::internals::watch::{Body, CreateRequest, Hub, Responses, StreamHandle};
 
 use super::Fault;
 use super::oracle::Oracle;
@@ -74,7 +74,7 @@ impl Watch {
             self.progress(store.revision(), oracle);
             return;
         }
-        stele::internals::send_new_progress(&stream.handle);
+        stream.handle.send_new_progress();
         stream.handle.tick();
         stream.handle.progress();
     }

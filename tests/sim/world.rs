@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use raft::eraftpb::{Message, MessageType};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use stele::proto::etcdserverpb::Member;
-use stele::state::auth::ROOT;
-use stele::state::machine::members;
+use stele::internals::auth::ROOT;
+use stele::internals::machine::members;
+use stele::internals::proto::etcdserverpb::Member;
 
 use super::Fault;
 use super::accounts::USERS;
@@ -190,6 +190,8 @@ impl World {
 
     /// If `count` is `None`, the seed decides the number of members.
     fn new(seed: u64, count: Option<u64>, fault: Option<Fault>, is_traced: bool) -> World {
+        // The stores of all worlds are in one process, and a login allows only 1,024 files.
+        rlimit::increase_nofile_limit(u64::MAX).unwrap();
         let mut rng = StdRng::seed_from_u64(seed);
         let shm = std::path::Path::new("/dev/shm");
         let parent = if shm.is_dir() {

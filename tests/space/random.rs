@@ -13,11 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngCore as _};
+use stele::internals::storage::keys::prefix_end;
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 use stele::proto::client::etcdserverpb::{
     DefragmentRequest, HashRequest, RangeRequest, RangeResponse, TxnRequest,
 };
-use stele::state::storage::keys::prefix_end;
 use tonic::{Code, Result, Status};
 
 use crate::requests::NO_SPACE;

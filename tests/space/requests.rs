@@ -4,13 +4,13 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use stele::internals::storage::keys::prefix_end;
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 use stele::proto::client::etcdserverpb::request_op::Request;
 use stele::proto::client::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest,
     RequestOp, StatusRequest, TxnRequest,
 };
-use stele::state::storage::keys::prefix_end;
 use tonic::{Result, Status};
 
 use crate::support::client::Client;

@@ -59,7 +59,7 @@ pub(crate) fn frame(kind: u8, flags: u8, id: u32, payload: &[u8]) -> Vec<u8> {
 /// The preface and the first SETTINGS.
 pub(crate) fn greeting(stream_window: u32) -> Vec<u8> {
     [
-        stele::net::h2::PREFACE,
+        stele::internals::h2::PREFACE,
         &setting(INITIAL_WINDOW_SIZE, stream_window),
     ]
     .concat()

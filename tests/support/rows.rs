@@ -1,6 +1,6 @@
 //! Edits the rows of a stopped member's store, as a bug or bad memory would. All checksums stay valid.
 
-use stele::state::storage::{Batch, Column, Engine, Settings, keys};
+use stele::internals::storage::{Batch, Column, Engine, Settings, keys};
 
 use super::process::Server;
 

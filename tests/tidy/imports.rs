@@ -286,7 +286,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("embed", &["config", "node", "net"]),
-    ("main", &["cli"]),
+    ("main", &["internals::cli"]),
 ];
 
 /// Every module may import these, except as listed in [`NO_PROTO`].
@@ -301,12 +301,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("librocksdb_sys", &["state/storage"]),
     (
         "raft",
-        &[
-            "cluster/consensus",
-            "cluster/peers",
-            "formats/wal",
-            "internals",
-        ],
+        &["cluster/consensus", "cluster/peers", "formats/wal"],
     ),
     (
         "protobuf",
@@ -326,7 +321,6 @@ const CRATES: &[(&str, &[&str])] = &[
             "net",
             "node/discovery/service.rs",
             "proto",
-            "released",
         ],
     ),
     ("tonic_reflection", &["api/rpc"]),
@@ -373,14 +367,13 @@ const CRATES: &[(&str, &[&str])] = &[
     ("clap", &["cli", "config/command.rs"]),
 ];
 
-/// This also refuses the paths of `src/released`, which belong to no layer.
 #[test]
 fn a_layer_imports_only_the_layers_below_it() {
     let mut wrong = Findings::default();
     for source in read_sources() {
         let layer = source.top_module();
         let Some((_, below)) = LAYERS.iter().find(|(name, _)| *name == layer) else {
-            if !["internals", "lib", "main", "released"].contains(&layer) {
+            if !["internals", "lib", "main"].contains(&layer) {
                 wrong.add(&source, 1, format!("put {layer} into one of the layers"));
             }
             continue;
@@ -402,7 +395,7 @@ fn modules_import_only_what_the_table_allows() {
     for source in read_sources() {
         let module = module_of(&source);
         let Some((_, allowed)) = IMPORTS.iter().find(|(name, _)| *name == module) else {
-            if !["internals", "lib", "released"].contains(&module) && !is_layer(module) {
+            if !["internals", "lib"].contains(&module) && !is_layer(module) {
                 wrong.add(
                     &source,
                     1,

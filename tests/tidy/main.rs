@@ -16,7 +16,6 @@ mod imports;
 mod manual;
 mod ports;
 mod processes;
-mod released;
 mod source;
 #[path = "../support/statements.rs"]
 #[allow(unreachable_pub, reason = "other test binaries share the file")]
@@ -227,12 +226,12 @@ fn names_are_meaningful() {
     wrong.assert_none();
 }
 
-/// This rule does not apply to types that are private to one file, or to earlier releases' types.
+/// This rule does not apply to types that are private to one file.
 #[test]
 fn no_two_shared_types_have_the_same_name() {
     let mut wrong = Findings::default();
     let mut declared = HashMap::new();
-    for source in read_sources().iter().filter(|it| !it.is_in("released")) {
+    for source in &read_sources() {
         for (line, name) in source.shared_types() {
             if let Some(other) = declared.insert(name.to_owned(), source.path.clone())
                 && !REPEATABLE_NAMES.contains(&name)

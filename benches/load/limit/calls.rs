@@ -7,8 +7,8 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use prost::Message;
-use stele::net::h2::{Head, Service, Stream};
-use stele::proto::etcdserverpb::{
+use stele::internals::h2::{Head, Service, Stream};
+use stele::internals::proto::etcdserverpb::{
     CompactionResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
     LeaseKeepAliveResponse, RangeResponse, RangeStreamResponse,
 };

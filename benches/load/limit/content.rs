@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
 use prost::Message as _;
-use stele::proto::etcdserverpb::request_op::Request as Operation;
-use stele::proto::etcdserverpb::response_op::Response as Outcome;
-use stele::proto::etcdserverpb::{
+use stele::internals::proto::etcdserverpb::request_op::Request as Operation;
+use stele::internals::proto::etcdserverpb::response_op::Response as Outcome;
+use stele::internals::proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use stele::proto::mvccpb::event::EventType;
-use stele::proto::mvccpb::{Event, KeyValue};
+use stele::internals::proto::mvccpb::event::EventType;
+use stele::internals::proto::mvccpb::{Event, KeyValue};
 
 use super::watches::Watches;
 use crate::keys::KeySpace;

@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use stele::net::h2;
+use stele::internals::h2;
 
 use self::calls::Nothing;
 use self::content::Content;

@@ -7,9 +7,9 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
-use stele::proto::etcdserverpb::watch_request::RequestUnion;
-use stele::proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
-use stele::proto::mvccpb::Event;
+use stele::internals::proto::etcdserverpb::watch_request::RequestUnion;
+use stele::internals::proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
+use stele::internals::proto::mvccpb::Event;
 use tokio::sync::mpsc;
 
 /// The capacity of a stream's queue. A full queue causes a panic. That should not happen, because

@@ -5,8 +5,8 @@
 //! server and data, because separate rounds are not comparable on a busy machine. Auth is disabled
 //! again afterwards.
 
-use stele::proto::authpb::{Permission, permission};
-use stele::proto::etcdserverpb::{
+use stele::internals::proto::authpb::{Permission, permission};
+use stele::internals::proto::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
     AuthRoleAddRequest, AuthRoleAddResponse, AuthRoleGrantPermissionRequest,
     AuthRoleGrantPermissionResponse, AuthUserAddRequest, AuthUserAddResponse,

@@ -3,7 +3,7 @@
 //!
 //! Each past event counts as one operation. The reported latencies are those of the puts.
 
-use stele::proto::etcdserverpb::WatchCreateRequest;
+use stele::internals::proto::etcdserverpb::WatchCreateRequest;
 
 use crate::load::BATCH;
 use crate::measure::{Running, Sample};

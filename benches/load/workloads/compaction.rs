@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use stele::proto::etcdserverpb::CompactionRequest;
+use stele::internals::proto::etcdserverpb::CompactionRequest;
 use tokio::time::sleep;
 
 use crate::load::BATCH;

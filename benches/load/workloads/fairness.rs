@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use stele::proto::etcdserverpb::{
+use stele::internals::proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, PutRequest, RangeRequest,
 };
 use tokio::task::JoinSet;

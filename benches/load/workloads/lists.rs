@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use stele::proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
-use stele::proto::space::UsageRequest;
+use stele::internals::proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
+use stele::internals::proto::space::UsageRequest;
 use tokio::task::JoinSet;
 
 use crate::keys::{KeySpace, random_value};

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use stele::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use stele::proto::etcdserverpb::request_op::Request as Operation;
-use stele::proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use stele::internals::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use stele::internals::proto::etcdserverpb::request_op::Request as Operation;
+use stele::internals::proto::etcdserverpb::{
+    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 
 use crate::keys::{KeySpace, random_value};
 use crate::lean;

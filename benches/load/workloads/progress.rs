@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-use stele::proto::etcdserverpb::watch_request::RequestUnion;
-use stele::proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest};
+use stele::internals::proto::etcdserverpb::watch_request::RequestUnion;
+use stele::internals::proto::etcdserverpb::{
+    WatchCreateRequest, WatchProgressRequest, WatchRequest,
+};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use stele::proto::etcdserverpb::RangeRequest;
+use stele::internals::proto::etcdserverpb::RangeRequest;
 use tokio::task::JoinSet;
 
 use crate::measure::{Sample, repeat};

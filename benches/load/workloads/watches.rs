@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use stele::proto::etcdserverpb::{PutRequest, WatchCreateRequest};
+use stele::internals::proto::etcdserverpb::{PutRequest, WatchCreateRequest};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;

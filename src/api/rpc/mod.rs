@@ -1,7 +1,7 @@
 //! The gRPC API: the services, and the parts that they share.
 //!
-//! A method is an async function from a [`Call`] to a response. It knows the API's messages, but
-//! not HTTP, RocksDB or raft. `build_services` builds all services.
+//! A method is an async function from a `Call` to a response. It knows the API's messages, but
+//! not HTTP, RocksDB or raft. `services` builds all services.
 //!
 //! ```text
 //! grpc/        the protocol around each call: metadata, framing, deadlines, metrics
@@ -23,16 +23,14 @@ mod grpc;
 mod header;
 mod leader_loss;
 mod quota;
-#[path = "../../released/rpc.rs"]
-mod released;
 mod responses;
 mod services;
 mod slow_calls;
-pub mod status;
+pub(crate) mod status;
 #[cfg(test)]
 mod tests;
 mod timing;
-pub mod validate;
+pub(crate) mod validate;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,31 +52,28 @@ use crate::state::machine::Published;
 use crate::state::mvcc::Store;
 use crate::state::storage::Engine;
 use crate::state::watch::Hub;
+pub(crate) use access::end_denied;
 use access::{Auditor, Watches};
-pub use access::{
-    Authorizer, Call, Caller, Principal, ReadRefusal, ReadRequest, end_denied, guarded_read,
-};
+pub use access::{Authorizer, Caller, ReadRefusal, guarded_read};
 use api::Api;
-pub use faults::FaultSettings;
-use faults::{FaultPlan, Faults};
-pub use grpc::{GrpcConnection, GrpcServices};
+use faults::{FaultSettings, Faults};
+pub(crate) use grpc::{GrpcConnection, GrpcServices};
 use header::HeaderSource;
-#[doc(hidden)]
-pub use released::{services, services_with, services_within};
+pub(crate) use responses::max_turns;
 use responses::{KvReader, MemoryBudget, ReplyBudget};
-pub use responses::{max_readers, max_turns};
+pub(crate) use services::LocalPeerCalls;
 use services::{
     AuthService, ClusterService, ConsoleService, Contenders, ContentionRecorder, ContentionService,
     EventBudgets, Hashing, HealthService, KeepAliveService, KvService, LeaseIds, LeaseService,
     LeaseTimes, MaintenanceService, ReflectionService, Snapshots, SpaceService, WatchService,
 };
-pub use services::{LocalPeerCalls, renew_as_leader, renew_in_order};
+pub use services::{renew_as_leader, renew_in_order};
 use slow_calls::SlowCalls;
 
 /// The etcd version that we report. Clients enable features based on it (CLI-5, CLI-18).
 pub const SERVER_VERSION: &str = "3.7.4";
 
-pub use crate::formats::snapshot::STORAGE_VERSION;
+pub(crate) use crate::formats::snapshot::STORAGE_VERSION;
 
 /// gRPC's size limit exceeds the request limit by this much, so that a slightly oversized request
 /// gets etcd's error instead of gRPC's (LIM-2).
@@ -88,7 +83,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone)]
-pub struct RpcSettings {
+pub(crate) struct RpcSettings {
     /// `--max-request-bytes` (LIM-1).
     pub max_request_bytes: usize,
     /// `--max-txn-ops` (TXN-20).
@@ -108,6 +103,13 @@ pub struct RpcSettings {
     /// A call that takes longer than this is logged, with the duration of each step.
     pub slow_request: Duration,
     pub traces: Option<TraceSettings>,
+    /// The member's memory limit.
+    pub memory_bytes: Option<usize>,
+    pub faults: Option<FaultSettings>,
+    /// `--stele-eager-progress`.
+    pub has_eager_progress: bool,
+    /// `--stele-report-health`.
+    pub reports_health: bool,
 }
 
 impl RpcSettings {
@@ -118,7 +120,7 @@ impl RpcSettings {
 }
 
 /// The parts of a node that the services use.
-pub struct Handles {
+pub(crate) struct Handles {
     pub consensus: Consensus,
     pub store: Store,
     pub limit: Arc<StoreLimit>,
@@ -137,37 +139,25 @@ pub struct Handles {
     pub audit_log: Option<Arc<AuditLog>>,
     /// Ends open streams and waiting calls when the server stops.
     pub shutdown: CancellationToken,
-}
-
-/// What the services need besides [`Handles`], which is released and cannot get another field.
-pub(crate) struct ServiceOptions {
-    /// The member's memory limit.
-    pub(crate) memory_bytes: Option<usize>,
-    pub(crate) faults: Option<(FaultSettings, FaultPlan)>,
+    /// Cancelled when a stop begins. A leader hands over between this and `shutdown`.
+    pub stopping: CancellationToken,
     /// `None` without an archive.
-    pub(crate) archive_age: Option<watch::Receiver<Duration>>,
-    pub(crate) has_eager_progress: bool,
-    pub(crate) reports_health: bool,
-    /// Cancelled when a stop begins. A leader hands over between this and [`Handles::shutdown`].
-    pub(crate) stopping: CancellationToken,
+    pub archive_age: Option<watch::Receiver<Duration>>,
 }
 
 /// Builds the services for clients and for peers. Must be called on the runtime.
-pub(crate) fn build_services(
-    handles: Handles,
-    options: ServiceOptions,
-) -> (GrpcServices, Arc<LocalPeerCalls>) {
+pub(crate) fn services(handles: Handles) -> (GrpcServices, Arc<LocalPeerCalls>) {
     for (method, _) in api::METHODS.iter() {
-        if options.faults.is_some() || !method.path.starts_with("/stele.faults.") {
+        if handles.settings.faults.is_some() || !method.path.starts_with("/stele.faults.") {
             // Registers the metrics, so that they appear before the first call.
             method.counters();
             method.seconds();
         }
     }
     tasks::spawn(access::cancel_suspended(Arc::downgrade(&handles.hub)));
-    let memory_bytes = options.memory_bytes;
+    let memory_bytes = handles.settings.memory_bytes;
     let max_tasks = max_turns(memory_bytes);
-    let api = Arc::new(handles.api(max_tasks, options));
+    let api = Arc::new(handles.api(max_tasks));
     let for_peers = LocalPeerCalls {
         times: api.lease.times.clone(),
         cluster: api.cluster.clone(),
@@ -179,15 +169,7 @@ pub(crate) fn build_services(
 
 impl Handles {
     /// `max_tasks` is how many long tasks of one kind may run at once.
-    fn api(&self, max_tasks: usize, options: ServiceOptions) -> Api {
-        let ServiceOptions {
-            faults,
-            archive_age,
-            has_eager_progress,
-            reports_health,
-            stopping,
-            ..
-        } = options;
+    fn api(&self, max_tasks: usize) -> Api {
         let settings = &self.settings;
         let max_message_bytes = settings
             .max_request_bytes
@@ -204,10 +186,13 @@ impl Handles {
         let memory = Arc::new(memory);
         let kv = Arc::new(self.kv(memory.clone()));
         let lease = Arc::new(self.lease(memory, max_tasks));
-        let has_faults = faults.is_some();
-        let faults = faults.map_or_else(Faults::default, |faults| {
-            Faults::start(faults, kv.clone(), lease.clone(), self.shutdown.clone())
-        });
+        let has_faults = settings.faults.is_some();
+        let faults = settings
+            .faults
+            .clone()
+            .map_or_else(Faults::default, |faults| {
+                Faults::start(faults, kv.clone(), lease.clone(), self.shutdown.clone())
+            });
         let contenders = Arc::new(Contenders {
             kv,
             lease,
@@ -237,7 +222,7 @@ impl Handles {
                 faults: faults.clone(),
                 fragment_bytes: max_message_bytes,
                 progress_interval: settings.progress_notify_interval,
-                has_eager_progress,
+                has_eager_progress: settings.has_eager_progress,
                 eager_streams: Default::default(),
                 future_warning: Default::default(),
             }),
@@ -254,7 +239,7 @@ impl Handles {
                 permits: Arc::new(Semaphore::new(max_tasks)),
                 slow_calls: SlowCalls::new(settings.slow_request),
                 has_faults,
-                archive_age,
+                archive_age: self.archive_age.clone(),
             },
             cluster,
             maintenance: self.maintenance(),
@@ -283,10 +268,10 @@ impl Handles {
                 published: self.published.clone(),
             },
             health: HealthService {
-                reports_health,
+                reports_health: settings.reports_health,
                 consensus: self.consensus.clone(),
                 faults: faults.clone(),
-                stopping,
+                stopping: self.stopping.clone(),
                 shutdown: self.shutdown.clone(),
             },
             reflection: ReflectionService::new(Builder::build_v1, has_faults),

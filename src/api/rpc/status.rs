@@ -39,7 +39,7 @@ macro_rules! refusals {
     ($($name:ident = $code:ident, $text:literal;)*) => {
         $(
             #[doc = concat!("`", $text, "`")]
-            pub const $name: Refusal = Refusal { code: Code::$code, text: $text };
+            pub(crate) const $name: Refusal = Refusal { code: Code::$code, text: $text };
         )*
 
         #[cfg(test)]
@@ -449,19 +449,19 @@ pub(super) fn of_request(error: ProposeError) -> Status {
 }
 
 /// The text that clients see for this error. Health checks use it too.
-pub fn text(error: ProposeError) -> String {
+pub(crate) fn text(error: ProposeError) -> String {
     Status::from(error).message().to_owned()
 }
 
 /// grpc-go's error for a response that exceeds the size limit of a message.
-pub fn too_large(bytes: usize) -> Status {
+pub(crate) fn too_large(bytes: usize) -> Status {
     Status::resource_exhausted(format!(
         "grpc: {TOO_LARGE} ({bytes} vs. {MAX_MESSAGE_BYTES})"
     ))
 }
 
 /// The error for a response so large that the server would run out of memory.
-pub fn exceeds_memory(max_bytes: usize) -> Status {
+pub(crate) fn exceeds_memory(max_bytes: usize) -> Status {
     Status::resource_exhausted(format!(
         "stele: the response needs more than {max_bytes} bytes of memory; \
          read the range in pages, or raise the memory limit (--stele-memory-bytes)"
@@ -480,7 +480,7 @@ pub(super) fn took_effect(revision: i64, cause: &Status) -> Status {
 }
 
 /// The code's name as Go's gRPC library spells it; dashboards and alerts filter by this name.
-pub fn code_name(code: Code) -> String {
+pub(crate) fn code_name(code: Code) -> String {
     match code {
         Code::Ok => "OK".to_owned(),
         Code::Cancelled => "Canceled".to_owned(),

@@ -16,7 +16,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 
-pub use otlp::Span;
+pub(crate) use otlp::Span;
 use otlp::{Attribute, SpanEvent};
 
 use crate::limits::tasks;
@@ -25,7 +25,7 @@ use crate::limits::tasks;
 const QUEUE_SPANS: usize = 2048;
 
 /// The denominator of the sampling rate.
-pub const MILLION: u32 = 1_000_000;
+pub(crate) const MILLION: u32 = 1_000_000;
 
 /// Where to send traces, and how many.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct TraceSettings {
 
 /// Creates spans. Cheap to clone. The exporter stops when the last clone is dropped.
 #[derive(Debug, Clone)]
-pub struct Tracer {
+pub(crate) struct Tracer {
     sampling_rate: u32,
     spans: mpsc::Sender<Span>,
     dropped: Arc<AtomicU64>,
@@ -49,7 +49,7 @@ pub struct Tracer {
 
 impl Tracer {
     /// Starts the exporter. Must be called on the runtime.
-    pub fn start(settings: TraceSettings) -> Tracer {
+    pub(crate) fn start(settings: TraceSettings) -> Tracer {
         let (spans, queue) = mpsc::channel(QUEUE_SPANS);
         let dropped = Arc::new(AtomicU64::new(0));
         let sampling_rate = settings.sampling_rate;
@@ -62,7 +62,7 @@ impl Tracer {
     }
 
     /// Begins the span of a call to `/package.Service/Method`, if the call is sampled.
-    pub fn begin(&self, path: &str, traceparent: Option<&[u8]>) -> Option<Span> {
+    pub(crate) fn begin(&self, path: &str, traceparent: Option<&[u8]>) -> Option<Span> {
         let (trace_id, parent_id, is_sampled) = match traceparent.and_then(parse_traceparent) {
             Some((trace_id, parent_id, is_sampled)) => (trace_id, Some(parent_id), is_sampled),
             None => {
@@ -83,7 +83,7 @@ impl Tracer {
 
     /// Ends a span with a gRPC code and queues it for export. The steps are the phases of the call.
     /// Each has a name and an end time, counted from the start of the call.
-    pub fn finish(
+    pub(crate) fn finish(
         &self,
         mut span: Span,
         code: i32,

@@ -50,7 +50,7 @@ pub(super) struct InstrumentationScope {
 
 /// A traced call. Times are Unix time in nanoseconds.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Span {
+pub(crate) struct Span {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) trace_id: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]

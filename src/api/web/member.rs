@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, OnceLock};
 
-pub use futures_util::future::BoxFuture;
+pub(crate) use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 use crate::proto::etcdserverpb::{AlarmType, Member};
 
 /// Queries about this member. `node` implements this trait, so that `web` depends on neither the
 /// store nor the state machine.
-pub trait MemberProbe: Send + Sync + 'static {
+pub(crate) trait MemberProbe: Send + Sync + 'static {
     fn status(&self) -> MemberStatus;
 
     /// The active alarms, in any order. An alarm of an unknown type is [`AlarmType::None`].
@@ -37,7 +37,7 @@ pub trait MemberProbe: Send + Sync + 'static {
 
 /// The member's raft status, for health checks and `/debug/vars`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct MemberStatus {
+pub(crate) struct MemberStatus {
     pub member_id: u64,
     /// 0 when no leader is known.
     pub leader: u64,
@@ -52,7 +52,7 @@ pub struct MemberStatus {
 /// The state has no member at first, because the metrics ports open before the store does. Probes
 /// fail with 503 until [`RouteState::serve`] is called.
 #[derive(Clone)]
-pub struct RouteState {
+pub(crate) struct RouteState {
     /// The served API version, such as `3.7.3`. Clients parse each part as an integer.
     pub(super) server_version: &'static str,
     /// etcd's storage version, such as `3.7.0`.
@@ -69,7 +69,7 @@ pub struct RouteState {
 type DamageProbe = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 impl RouteState {
-    pub fn new(server_version: &'static str, storage_version: &'static str) -> RouteState {
+    pub(crate) fn new(server_version: &'static str, storage_version: &'static str) -> RouteState {
         RouteState {
             server_version,
             storage_version,
@@ -81,7 +81,7 @@ impl RouteState {
     }
 
     /// Connects the routes to `member`. Later calls are ignored.
-    pub fn serve(&self, member: Arc<dyn MemberProbe>) {
+    pub(crate) fn serve(&self, member: Arc<dyn MemberProbe>) {
         let _ = self.member.set(member);
     }
 

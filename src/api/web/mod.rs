@@ -19,8 +19,8 @@ mod routes;
 #[cfg(test)]
 mod tests;
 
-pub use console::{Console, ConsoleMode};
-pub use gateway::Gateway;
-pub use member::{BoxFuture, MemberProbe, MemberStatus, RouteState};
+pub(crate) use console::{Console, ConsoleMode};
+pub(crate) use gateway::Gateway;
+pub(crate) use member::{BoxFuture, MemberProbe, MemberStatus, RouteState};
 pub(crate) use routes::peer_grpc_router;
-pub use routes::{metrics_router, peer_router, router};
+pub(crate) use routes::{metrics_router, peer_router, router};

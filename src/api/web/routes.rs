@@ -20,7 +20,7 @@ use crate::proto::JsonMember;
 
 /// The paths of a client listener. Without a gateway there is nothing below
 /// `/v3/` (`--enable-grpc-gateway=false`).
-pub fn router(
+pub(crate) fn router(
     state: RouteState,
     access: Arc<AllowLists>,
     gateway: Option<Gateway>,
@@ -46,14 +46,14 @@ pub fn router(
     access::guard(access, paths::normalize(router))
 }
 
-pub fn metrics_router(state: RouteState, origins: &Origins) -> Router {
+pub(crate) fn metrics_router(state: RouteState, origins: &Origins) -> Router {
     let router = probes().fallback(async || not_found()).with_state(state);
     access::guard_origins(origins, paths::normalize(router))
 }
 
 /// The paths of the peer port. The service `members` handles etcd's HTTP protocol between members.
 /// Members that run stele use gRPC on the same port.
-pub fn peer_router(state: RouteState, origins: &Origins, members: GrpcChannel) -> Router {
+pub(crate) fn peer_router(state: RouteState, origins: &Origins, members: GrpcChannel) -> Router {
     let members = members.map_request(|request: Request| request.map(tonic::body::Body::new));
     let members = access::refuse_browsers(Router::new().fallback_service(members));
     let router = Router::new()

@@ -91,7 +91,7 @@ impl Replay {
         let damaged = |error| bucket.object_error(&name, format!("is damaged: {error}"));
         let file = SnapshotFile::of_source(copy).map_err(damaged)?;
         let cluster = ClusterRows::read(&file).map_err(damaged)?.cluster;
-        let index = cluster.last_applied().index;
+        let index = cluster.applied.index;
         if index != base.moment.index {
             return Err(bucket.object_error(
                 &name,

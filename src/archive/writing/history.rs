@@ -129,7 +129,7 @@ impl LocalHistory {
     /// known state look older than it is.
     fn capture(&self) -> Result<CapturedState, ArchiveError> {
         let mut moments = self.moments.lock();
-        let oldest = self.log.base_id().index;
+        let oldest = self.log.base().index;
         let state = self.store.changes()?;
         let applied = applied_in(state.snapshot())?;
         let mut moment = Moment {
@@ -191,7 +191,7 @@ impl LocalHistory {
 
     /// The first entry that the log still has.
     pub(super) fn oldest_index(&self) -> u64 {
-        self.log.base_id().index + 1
+        self.log.base().index + 1
     }
 
     /// Reads from `first` to `last`, but stops early at `max_bytes`. `None` if `first` is trimmed.
@@ -296,7 +296,14 @@ pub(super) mod tests {
             cluster_id: 7,
             is_stele: true,
         };
-        let log = Wal::create(&settings, owner, (0, 0), &HardState::default(), &entries).unwrap();
+        let log = Wal::create(
+            &settings,
+            owner,
+            LogId::default(),
+            &HardState::default(),
+            &entries,
+        )
+        .unwrap();
         LocalHistory::new(log.into(), wal_dir, store)
     }
 

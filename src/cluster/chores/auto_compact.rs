@@ -24,7 +24,7 @@ const SAMPLES_PER_INTERVAL: u32 = 10;
 
 /// How much history to keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// Keep all history.
     Off,
     /// Keep this many revisions (CMP-11).
@@ -34,7 +34,7 @@ pub enum Mode {
 }
 
 /// Runs until consensus stops. Returns at once if automatic compaction is off.
-pub async fn run(consensus: Consensus, store: Store, mode: Mode) {
+pub(crate) async fn run(consensus: Consensus, store: Store, mode: Mode) {
     let mut schedule: Box<dyn Schedule> = match mode {
         Mode::Revision(keep) if keep > 0 => Box::new(ByRevision::new(keep)),
         Mode::Periodic(period) if !period.is_zero() => {

@@ -18,7 +18,7 @@ use thiserror::Error;
 
 use super::Rounds;
 use super::comparison::compare;
-pub use super::hashes::Subject;
+pub(crate) use super::hashes::Subject;
 use super::hashes::{Answer, ask_others, own_hash};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::peers::HashPace;
@@ -32,7 +32,7 @@ const REACH_RETRY: Duration = Duration::from_millis(10);
 
 /// Why the initial check failed.
 #[derive(Debug, Error)]
-pub enum Mismatch {
+pub(crate) enum Mismatch {
     #[error("{member_id:x} found data inconsistency with peers")]
     Inconsistent { member_id: u64 },
     #[error("cannot hash the keys: {0}")]
@@ -40,7 +40,7 @@ pub enum Mismatch {
 }
 
 /// Runs until consensus stops.
-pub async fn run(consensus: Consensus, subject: Subject, interval: Duration) {
+pub(crate) async fn run(consensus: Consensus, subject: Subject, interval: Duration) {
     let mut rounds = Rounds::every(interval);
     // Skip the first tick, which fires immediately.
     rounds.next(&consensus).await;
@@ -70,7 +70,7 @@ pub async fn run(consensus: Consensus, subject: Subject, interval: Duration) {
 /// # Errors
 /// Fails if a peer has a different hash at the same revision. This member must then not serve
 /// clients.
-pub async fn check_first(subject: &Subject, limit: Duration) -> Result<(), Mismatch> {
+pub(crate) async fn check_first(subject: &Subject, limit: Duration) -> Result<(), Mismatch> {
     let others: Vec<u64> = subject.others().collect();
     let reach = async {
         while !others.iter().all(|id| subject.peers.can_call(*id)) {

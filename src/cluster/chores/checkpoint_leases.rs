@@ -25,7 +25,7 @@ const LEASES_PER_COMMAND: usize = 1000;
 const COMMANDS_PER_ROUND: usize = 8;
 
 /// Runs until consensus stops. Start it when clients are served, because it starts the countdowns.
-pub async fn run(consensus: Consensus, lessor: Arc<Lessor>) {
+pub(crate) async fn run(consensus: Consensus, lessor: Arc<Lessor>) {
     let mut rounds = Rounds::every(INTERVAL);
     while rounds.next(&consensus).await {
         for _ in 0..COMMANDS_PER_ROUND {

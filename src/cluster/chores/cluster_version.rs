@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs until consensus stops.
-pub async fn run(consensus: Consensus, peers: Peers, published: Arc<Published>) {
+pub(crate) async fn run(consensus: Consensus, peers: Peers, published: Arc<Published>) {
     let mut rounds = Rounds::every(INTERVAL);
     // The term in which this member last proposed a version.
     let mut proposed_in = 0;

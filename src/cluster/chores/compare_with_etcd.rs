@@ -39,7 +39,7 @@ const LAG: Duration = Duration::from_millis(200);
 
 /// This member's data differs from that of the members that run etcd.
 #[derive(Debug, Error)]
-pub enum Divergence {
+pub(crate) enum Divergence {
     #[error(
         "at revision {revision} this member's keys differ from those of etcd (member \
          {etcd_member:x}); known causes are bugs of etcd: its compaction loses a key that one \
@@ -66,7 +66,7 @@ enum Verdict {
 
 /// Runs until this member's data differs from etcd's in two comparisons in a row. Returns `None` if
 /// consensus stops first.
-pub async fn run(consensus: Consensus, subject: Subject) -> Option<Divergence> {
+pub(crate) async fn run(consensus: Consensus, subject: Subject) -> Option<Divergence> {
     let (mut pause, mut last) = (SHORT_PAUSE, Verdict::Unknown);
     loop {
         tokio::select! {

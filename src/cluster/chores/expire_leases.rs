@@ -41,7 +41,7 @@ const MIN_BATCH_LEASES: usize = 16;
 const ETCD_TIME_PER_LEASE: Duration = Duration::from_millis(1);
 
 /// Runs until consensus stops. Start it when clients are served, because it starts the countdowns.
-pub async fn run(consensus: Consensus, lessor: Arc<Lessor>) {
+pub(crate) async fn run(consensus: Consensus, lessor: Arc<Lessor>) {
     tokio::select! {
         never = keep_revoking(&consensus, &lessor) => never,
         () = consensus.stopped() => {}
@@ -216,19 +216,9 @@ mod tests {
         let election_timeout = Duration::from_secs(1);
         let lessor = Arc::new(Lessor::new([], election_timeout, Instant::now()));
         let settings = consensus::ConsensusSettings {
-            raft_dir: dir.join("raft"),
-            member_id: 1,
-            heartbeat: Duration::from_millis(100),
             election_timeout,
-            max_request_bytes: 1 << 20,
-            pre_vote: true,
-            initial_election_tick_advance: true,
-            is_forced_new: false,
-            entries_per_flush: consensus::ENTRIES_PER_FLUSH,
-            catch_up_entries: None,
-            decoder: crate::formats::entries::EntryDecoder::default(),
             unsafe_no_fsync: true,
-            slow_apply: Duration::from_secs(1),
+            ..consensus::tests::fixture::settings(dir, 1)
         };
         let follower = lessor.clone();
         let on_effects = move |effects: &Effects| {
@@ -236,7 +226,7 @@ mod tests {
                 follower.apply(change, Instant::now() - age);
             }
         };
-        let (consensus, threads) = consensus::start(
+        let (consensus, threads) = consensus::tests::fixture::start(
             settings,
             machine,
             engine,

@@ -24,7 +24,7 @@ pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 
 /// The local store and the peers to compare it with.
 #[derive(Clone)]
-pub struct Subject {
+pub(crate) struct Subject {
     pub store: Store,
     pub peers: Peers,
     pub published: Arc<Published>,

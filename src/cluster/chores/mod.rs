@@ -4,15 +4,15 @@
 //! Most chores act only on the leader, and all end when consensus stops. `node` spawns one task for
 //! each.
 
-pub mod auto_compact;
-pub mod check_hash;
-pub mod checkpoint_leases;
-pub mod cluster_version;
-pub mod compare_with_etcd;
+pub(crate) mod auto_compact;
+pub(crate) mod check_hash;
+pub(crate) mod checkpoint_leases;
+pub(crate) mod cluster_version;
+pub(crate) mod compare_with_etcd;
 pub(crate) mod comparison;
-pub mod expire_leases;
+pub(crate) mod expire_leases;
 mod hashes;
-pub mod promote_learners;
+pub(crate) mod promote_learners;
 
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ use crate::state::machine::Published;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until consensus stops. `promote` returns whether the learner was promoted.
-pub async fn run<Promoting>(
+pub(crate) async fn run<Promoting>(
     consensus: Consensus,
     published: Arc<Published>,
     promote: impl Fn(u64) -> Promoting,

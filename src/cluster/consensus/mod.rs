@@ -38,15 +38,11 @@ mod log;
 mod outbox;
 mod proposer;
 mod queues;
-#[path = "../../released/consensus.rs"]
-mod released;
-#[doc(hidden)]
-pub mod replica;
+pub(crate) mod replica;
 mod settings;
 mod shared;
 mod snapshot;
-#[doc(hidden)]
-pub mod stepped;
+pub(crate) mod stepped;
 #[cfg(test)]
 pub(crate) mod tests;
 mod threads;
@@ -55,19 +51,18 @@ mod ticket;
 pub use error::{ConsensusStartError, ProposeError};
 pub(super) use outbox::MAX_WAITING_BYTES;
 pub use outbox::{Peer, Transport};
-pub use proposer::{Consensus, ProposalBatch, timeout_at};
+pub use proposer::Consensus;
+pub(crate) use proposer::ProposalBatch;
 #[cfg(test)]
-pub(super) use queues::inbox::DriveEvent;
-pub use queues::inbox::{Events, Full, PeerInbox, inbox};
-pub use released::start;
-pub use replica::Progress;
+pub(super) use queues::inbox::{DriveEvent, Events, Full};
+pub use queues::inbox::{PeerInbox, inbox};
 pub(crate) use replica::ServingState;
-pub(crate) use settings::PrivateSettings;
-pub use settings::{ConsensusSettings, ENTRIES_PER_FLUSH};
-pub use shared::GroupStatus;
+pub use settings::ConsensusSettings;
+pub(crate) use settings::ENTRIES_PER_FLUSH;
+pub(crate) use shared::GroupStatus;
 pub use snapshot::{SnapshotInstaller, SnapshotSource};
 #[cfg(test)]
 pub(crate) use tests::fixture::NoSnapshots;
-pub use threads::Threads;
-pub use threads::assembly::Links;
-pub(crate) use threads::{assembly::open_log_checked, runtime::DriveRuntime, start_on};
+pub(crate) use threads::Threads;
+pub use threads::assembly::{Links, MemberParts, open_log};
+pub(crate) use threads::{runtime::DriveRuntime, start};

@@ -1,18 +1,15 @@
 //! The settings of consensus, and its fixed limits.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::MAX_WAITING_BYTES;
-use crate::cluster::turns::Turns;
 use crate::formats::entries::EntryDecoder;
 use crate::formats::wal::WalSettings;
-use crate::state::storage::FlushGate;
 
 /// The default number of entries between two flushes of the store. After a crash, up to this many
 /// entries are applied again, at about 10 us each.
-pub const ENTRIES_PER_FLUSH: u64 = 32_768;
+pub(crate) const ENTRIES_PER_FLUSH: u64 = 32_768;
 
 /// Limit on the size of the committed entries in one `Ready`. A restart replays the log in chunks
 /// of this size.
@@ -65,19 +62,13 @@ pub struct ConsensusSettings {
     pub catch_up_entries: Option<u64>,
     /// This member's options, which are used when it applies an entry that etcd proposed.
     pub decoder: EntryDecoder,
-}
-
-/// The settings that are not part of the Rust API. [`ConsensusSettings`] cannot get another field.
-#[derive(Default)]
-pub(crate) struct PrivateSettings {
-    /// With the store's gate, the member applies committed entries before its own sync.
-    pub(crate) flush_gate: Option<Arc<FlushGate>>,
-    pub(crate) turns: Option<Turns>,
+    /// Whether the member applies committed entries before its own sync.
+    pub applies_before_sync: bool,
     /// The member's memory limit.
-    pub(crate) memory_bytes: Option<usize>,
+    pub memory_bytes: Option<usize>,
 }
 
-impl PrivateSettings {
+impl ConsensusSettings {
     /// The share of the memory for the entries that wait for the log, and again for those that wait
     /// for the store. Both queues fill up when the disk stalls.
     pub(super) fn queue_bytes(&self) -> usize {
@@ -86,13 +77,11 @@ impl PrivateSettings {
 
     /// The leader's window, in full messages. A follower drops appends beyond its `queue_bytes`, and
     /// each drop costs it two syncs. Members usually have equal memory, so half of that share fits.
-    pub(super) fn inflight_messages(&self) -> usize {
+    fn inflight_messages(&self) -> usize {
         let messages = self.queue_bytes() / 2 / MAX_MESSAGE_BYTES as usize;
         messages.clamp(1, MAX_INFLIGHT_MESSAGES)
     }
-}
 
-impl ConsensusSettings {
     /// How long a request may take: 5 s plus two election timeouts (GEN-12).
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout
@@ -122,7 +111,7 @@ impl ConsensusSettings {
             heartbeat_tick: 1,
             applied: applied_index,
             max_size_per_msg: MAX_MESSAGE_BYTES,
-            max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
+            max_inflight_msgs: self.inflight_messages(),
             check_quorum: true,
             pre_vote: self.pre_vote,
             max_committed_size_per_ready: COMMITTED_BYTES_PER_READY,
@@ -134,13 +123,14 @@ impl ConsensusSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::consensus::tests::fixture::settings;
 
     #[test]
     fn only_a_member_with_little_memory_has_a_smaller_window() {
         for (mebibytes, messages) in [(None, 32), (Some(512), 32), (Some(128), 8), (Some(1), 1)] {
-            let settings = PrivateSettings {
+            let settings = ConsensusSettings {
                 memory_bytes: mebibytes.map(|mebibytes| mebibytes << 20),
-                ..PrivateSettings::default()
+                ..settings("unused".as_ref(), 1)
             };
             assert_eq!(settings.inflight_messages(), messages);
         }

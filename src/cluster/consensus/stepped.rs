@@ -4,18 +4,14 @@
 //! disk and the ticks. It also flushes the store, which the trim thread does in production.
 
 use std::ops::Deref;
-use std::sync::Arc;
 
 use super::error::ConsensusStartError;
 use super::proposer::Consensus;
 use super::queues::inbox::{DriveEvent, Persisted};
-pub use super::released::open_log;
 use super::replica::{LogWrite, Progress};
-use super::settings::{ConsensusSettings, PrivateSettings};
-pub use super::threads::assembly::MemberParts;
-use super::threads::assembly::{Assembled, assemble};
+use super::settings::ConsensusSettings;
+use super::threads::assembly::{Assembled, MemberParts, assemble};
 use crate::state::machine::Machine;
-use crate::state::storage::FlushGate;
 
 /// A member whose loops the caller runs step by step. See the [module documentation](self).
 pub struct Stepped {
@@ -27,29 +23,17 @@ pub struct Stepped {
 impl Stepped {
     /// Like [`super::start`]. `configure` can make raft's election timeout deterministic, or inject
     /// a fault.
+    ///
+    /// If the member applies entries early, the caller must start no flush while the store's gate is
+    /// missing entries, because no other thread would open it.
     pub fn start(
         settings: &ConsensusSettings,
         parts: MemberParts,
         configure: impl FnOnce(&mut raft::Config),
     ) -> Result<(Consensus, Stepped), ConsensusStartError> {
-        Stepped::start_with(settings, parts, None, configure)
-    }
-
-    /// With the store's `flush_gate`, the member applies entries early. The caller must then start no
-    /// flush while the gate is missing entries, because no other thread would open it.
-    pub(crate) fn start_with(
-        settings: &ConsensusSettings,
-        parts: MemberParts,
-        flush_gate: Option<Arc<FlushGate>>,
-        configure: impl FnOnce(&mut raft::Config),
-    ) -> Result<(Consensus, Stepped), ConsensusStartError> {
         let mut config = settings.raft_config(parts.machine.last_applied().index);
         configure(&mut config);
-        let private = PrivateSettings {
-            flush_gate,
-            ..PrivateSettings::default()
-        };
-        let mut member = assemble(settings, config, parts, private)?;
+        let mut member = assemble(settings, config, parts)?;
         member.drive.begin();
         let unreported = None;
         Ok((member.consensus.clone(), Stepped { member, unreported }))
@@ -97,8 +81,7 @@ impl Stepped {
         self.member.apply_loop.has_work()
     }
 
-    #[cfg(feature = "internals")]
-    pub(crate) fn is_installing(&self) -> bool {
+    pub fn is_installing(&self) -> bool {
         self.member.drive.is_installing()
     }
 

@@ -5,11 +5,11 @@
 //! knows no protocol.
 
 pub(crate) mod requests;
-pub mod transfer;
-pub mod transport;
+pub(crate) mod transfer;
+pub(crate) mod transport;
 
-pub(crate) use transport::{BackgroundCalls, HashPace, HashReply};
-pub use transport::{PeerCalls, PeerInquiry, PeerTransport, Peers, members_of};
+pub(crate) use transport::{HashPace, HashReply};
+pub(crate) use transport::{PeerCalls, PeerInquiry, PeerTransport, Peers, members_of};
 
 /// Completes consensus's mock for tests in which no member needs a snapshot.
 #[cfg(test)]

@@ -28,7 +28,7 @@ const MAX_CATCH_UPS: u32 = 40;
 pub(super) const MAX_ENDED: usize = 1 << 17;
 
 #[derive(Debug, Error)]
-pub enum DeletionRefused {
+pub(crate) enum DeletionRefused {
     #[error(
         "recording this deletion takes about {0} bytes, which the member's disk does not have; \
          compact first, and then delete fewer keys at a time, or make room on the disk"
@@ -42,7 +42,7 @@ pub enum DeletionRefused {
 
 /// An admitted deletion, which holds its disk space. Drop it when the call ends. The keeper then
 /// takes it over, because a large deletion often outlasts its caller.
-pub struct Deleting {
+pub(crate) struct Deleting {
     limit: Arc<StoreLimit>,
     /// `None` if there is nothing to delete.
     room: Option<DiskReservation>,
@@ -50,10 +50,10 @@ pub struct Deleting {
 
 impl StoreLimit {
     /// Whether deletions must be admitted. Usually they need not.
-    pub fn watches_deletions(&self, has_range: bool) -> bool {
+    pub(crate) fn watches_deletions(&self, has_range: bool) -> bool {
         self.is_nospace()
             || has_range
-                && self.store.deletion_bytes_of_all(self.file_bytes()) > self.deletion_room_bytes()
+                && self.store.max_deletion_bytes(self.file_bytes()) > self.deletion_room_bytes()
     }
 
     /// Reserves the disk space for deleting these pairs of key and range end, or refuses the deletion.

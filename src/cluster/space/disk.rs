@@ -29,7 +29,7 @@ pub enum DiskReserve {
 
 /// The directories of a member, which may be on two disks.
 #[derive(Debug, Clone)]
-pub struct Disks {
+pub(crate) struct Disks {
     /// Contains the state, and any snapshots that are being sent or received.
     pub snap_dir: PathBuf,
     pub wal_dir: PathBuf,

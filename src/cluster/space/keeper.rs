@@ -28,7 +28,7 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 const LONG_INTERVAL: Duration = Duration::from_secs(1);
 const NEAR_BYTES: u64 = 1 << 30;
 
-pub struct SpaceKeeper {
+pub(crate) struct SpaceKeeper {
     pub(super) limit: Arc<StoreLimit>,
     disks: Disks,
     log_reserve: Option<Arc<SpaceReserve>>,
@@ -67,7 +67,7 @@ struct DiskReadings {
 }
 
 impl SpaceKeeper {
-    pub(crate) fn of(
+    pub(crate) fn new(
         limit: Arc<StoreLimit>,
         disks: Disks,
         log_reserve: Option<Arc<SpaceReserve>>,
@@ -109,7 +109,7 @@ impl SpaceKeeper {
     }
 
     /// Runs until consensus stops.
-    pub(crate) async fn keep_until_stopped(mut self) {
+    pub(crate) async fn run(mut self) {
         let (limit, (ended, deletions)) = (self.limit.clone(), mpsc::channel(MAX_ENDED));
         self.outlook.ended = Some(ended);
         limit.outlook.store(Arc::new(self.outlook.clone()));

@@ -46,7 +46,7 @@ pub struct NoSpace;
 
 /// Enforces the store's size limit. Until a [`SpaceKeeper`](super::SpaceKeeper) has measured the
 /// disk, the limit is just the quota.
-pub struct StoreLimit {
+pub(crate) struct StoreLimit {
     /// `None`: no quota.
     pub quota_bytes: Option<u64>,
     pub(super) store: Store,
@@ -112,7 +112,7 @@ struct AlarmClaim {
 }
 
 impl StoreLimit {
-    pub fn new(
+    pub(crate) fn new(
         quota_bytes: Option<u64>,
         member_id: u64,
         alarm_file: PathBuf,
@@ -154,7 +154,7 @@ impl StoreLimit {
 
     /// Admits a write if the store has room for `cost_bytes`. Otherwise raises the alarm and waits
     /// until it is applied, so that the refused client can already see the alarm.
-    pub async fn admit(self: &Arc<Self>, cost_bytes: u64) -> Result<(), NoSpace> {
+    pub(crate) async fn admit(self: &Arc<Self>, cost_bytes: u64) -> Result<(), NoSpace> {
         if self.has_room(cost_bytes).await {
             return Ok(());
         }
@@ -168,7 +168,7 @@ impl StoreLimit {
     }
 
     /// Whether the store has room for `cost_bytes`. Raises no alarm.
-    pub async fn has_room(&self, cost_bytes: u64) -> bool {
+    pub(crate) async fn has_room(&self, cost_bytes: u64) -> bool {
         let quota_bytes = self.quota_bytes.unwrap_or(u64::MAX);
         let file_bytes = self.file_bytes().saturating_add(cost_bytes);
         let is_exactly_below = || {
@@ -190,23 +190,23 @@ impl StoreLimit {
     }
 
     /// How full the store was at the last measurement, which is at most a second old.
-    pub fn fill(&self) -> Fill {
+    pub(crate) fn fill(&self) -> Fill {
         self.outlook.load().fill
     }
 
     /// The disk's free space after the pending writes. Above `i64::MAX` if it is unknown.
-    pub fn disk_free_bytes(&self) -> u64 {
+    pub(crate) fn disk_free_bytes(&self) -> u64 {
         self.outlook.load().free_bytes
     }
 
     /// Whether any member may have recently compacted on its own to free space.
-    pub fn may_have_compacted(&self) -> bool {
+    pub(crate) fn may_have_compacted(&self) -> bool {
         let seen_at = self.outlook.load().compacting_at;
         seen_at.is_some_and(|seen_at| seen_at.elapsed() < RECOVERY_TIME)
     }
 
     /// Records that a client has activated `alarms`, so that they are never cleared automatically.
-    pub async fn leave_to_operator(&self, alarms: &[AlarmMember]) {
+    pub(crate) async fn leave_to_operator(&self, alarms: &[AlarmMember]) {
         if alarms.contains(&self.alarm) {
             self.claim.lock().await.set(false);
         }

@@ -27,18 +27,16 @@ pub(crate) mod gauge;
 mod keeper;
 mod limit;
 mod pacing;
-#[path = "../../released/space.rs"]
-mod released;
 mod rules;
 
 pub(crate) use background_hash::{
     BackgroundHashError, check_keys_in_background, hash_in_background,
 };
-pub use deletions::{Deleting, DeletionRefused};
-pub use disk::{DiskReserve, Disks};
+pub(crate) use deletions::{Deleting, DeletionRefused};
+pub(crate) use disk::{DiskReserve, Disks};
 pub(crate) use garbage::collect_garbage;
-pub use keeper::SpaceKeeper;
+pub(crate) use keeper::SpaceKeeper;
 pub(crate) use limit::MajorityRoom;
-pub use limit::{NoSpace, StoreLimit};
+pub(crate) use limit::{NoSpace, StoreLimit};
 pub(crate) use pacing::PacedWrite;
-pub use rules::{CompactWhenFull, Fill};
+pub(crate) use rules::{CompactWhenFull, Fill};

@@ -24,7 +24,7 @@ pub enum CompactWhenFull {
 
 /// How full the store is, by the limit that it will reach first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Fill {
+pub(crate) struct Fill {
     pub used_bytes: u64,
     /// `u64::MAX` if there is no limit.
     pub limit_bytes: u64,

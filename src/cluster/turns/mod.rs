@@ -39,7 +39,7 @@ use swap::swapped_key;
 /// Swaps of further keys do not wait.
 const MAX_KEYS: usize = 4096;
 
-pub(crate) struct Turns {
+pub struct Turns {
     prefixes: Vec<String>,
     /// The time that a turn gives its client.
     turn: Duration,

@@ -9,7 +9,6 @@ use std::net::IpAddr;
 
 use super::discovery;
 use super::listening::advertised;
-use super::private::PrivateOptions;
 use crate::config::features::{Feature, FeatureGate};
 use crate::config::sources::precedence::FlagValues;
 use crate::config::value::split_list;
@@ -29,8 +28,8 @@ pub struct Initial {
     pub peer_urls: Vec<Url>,
     pub(crate) cluster_token: String,
     pub(crate) joins_existing: bool,
-    /// Unlike the other fields, these also matter after the first start.
-    pub(in crate::config) private: PrivateOptions,
+    /// `--initial-cluster-state auto`. Unlike the other fields, it also matters after the first start.
+    pub(crate) is_auto: bool,
 }
 
 /// Whether a member without data founds a new cluster or joins an existing one.
@@ -62,7 +61,7 @@ impl Initial {
             cluster: Some(values.get(flags::INITIAL_CLUSTER)).filter(|text| !text.is_empty()),
             cluster_token: values.get(flags::INITIAL_CLUSTER_TOKEN),
             joins_existing: values.get(flags::INITIAL_CLUSTER_STATE) == "existing",
-            private: PrivateOptions::from_values(values)?,
+            is_auto: values.get(flags::INITIAL_CLUSTER_STATE) == "auto",
             peer_urls: advertised(values, flags::INITIAL_ADVERTISE_PEER_URLS)?,
             discovery: discovery::discovery(values)?,
         })

@@ -4,7 +4,7 @@ use crate::api::web::ConsoleMode;
 use crate::config::flags::{self, Key};
 use crate::config::sources::precedence::FlagValues;
 use crate::config::{ConfigError, invalid};
-use crate::net::{AllowLists, Origins, Url, listener};
+use crate::net::{AllowLists, Http2Server, Origins, Url, listener};
 
 /// Where to accept connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,4 +99,14 @@ pub(crate) fn access(values: &FlagValues) -> Result<AllowLists, ConfigError> {
         origins,
         hosts: values.get(flags::HOST_WHITELIST),
     })
+}
+
+pub(crate) fn http2_server(values: &FlagValues) -> Result<Http2Server, ConfigError> {
+    match values.get(flags::STELE_HTTP2_SERVER).as_str() {
+        "own" => Ok(Http2Server::Own),
+        "tonic" => Ok(Http2Server::Tonic),
+        other => invalid(format!(
+            "--stele-http2-server is {other:?}, but must be own or tonic"
+        )),
+    }
 }

@@ -10,7 +10,6 @@ pub(super) mod initial;
 pub(super) mod listening;
 pub(super) mod logs;
 pub(super) mod memory;
-pub(super) mod private;
 pub(super) mod quoting;
 pub(super) mod space;
 pub(super) mod testing;

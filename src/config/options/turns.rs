@@ -10,7 +10,7 @@ use crate::config::{ConfigError, flags, invalid};
 const SWITCH_VALUES: [&str; 8] = ["true", "false", "on", "off", "yes", "no", "1", "0"];
 
 /// Empty if the option is missing or empty.
-pub(super) fn prefixes(values: &FlagValues) -> Result<Vec<String>, ConfigError> {
+pub(crate) fn prefixes(values: &FlagValues) -> Result<Vec<String>, ConfigError> {
     let text = values.get(flags::STELE_TAKE_TURNS).join(",");
     let prefixes = split_list(&text);
     if let Some(mistake) = prefixes.iter().find_map(|prefix| mistake_in(prefix)) {
@@ -61,7 +61,7 @@ mod tests {
 
     fn read_prefixes(argument: String) -> Result<Vec<String>, String> {
         match read([argument], []) {
-            Ok(Action::Serve(config)) => Ok(config.private().turn_prefixes.clone()),
+            Ok(Action::Serve(config)) => Ok(config.turn_prefixes.clone()),
             other => Err(other.unwrap_err().to_string()),
         }
     }
@@ -107,7 +107,7 @@ mod tests {
         ] {
             std::fs::write(&file, format!("stele-take-turns: {yaml}\n")).unwrap();
             let config = config(&format!("--config-file={}", file.path().display()));
-            assert_eq!(config.private().turn_prefixes, expected);
+            assert_eq!(config.turn_prefixes, expected);
             match warning {
                 Some(words) => assert!(config.notices.concat().contains(words), "{yaml}"),
                 None => assert_eq!(config.notices, [""; 0]),

@@ -4,13 +4,12 @@ use std::fmt::Debug;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::panic::RefUnwindSafe;
 
 /// The maximum read-ahead in bytes. Larger reads are not faster.
 const MAX_AHEAD: usize = 256 << 10;
 
 /// The bytes of a database: a file, or a compressed copy of one.
-pub(crate) trait ReadAt: Debug + Send + Sync + RefUnwindSafe {
+pub(crate) trait ReadAt: Debug + Send + Sync {
     fn byte_size(&self) -> io::Result<u64>;
 
     /// Fills all of `bytes`, or fails with `UnexpectedEof`.

@@ -30,10 +30,10 @@ mod read;
 pub(crate) mod tests;
 mod write;
 
-pub use ahead::ReadAhead;
+pub(crate) use ahead::ReadAhead;
 pub(crate) use ahead::ReadAt;
-pub use page::Entry;
-pub use read::{BoltReader, Cursor};
+pub(crate) use page::Entry;
+pub use read::BoltReader;
 pub use write::{BoltWriter, Layout};
 
 use std::io;

@@ -8,7 +8,8 @@ use std::os::unix::fs::FileExt as _;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
-use super::{BoltReader, BoltWriter, Cursor, Error, Layout};
+use super::read::Cursor;
+use super::{BoltReader, BoltWriter, Error, Layout};
 use crate::test_settings::{setting, share_of};
 
 /// The number of cases for a test. `STELE_FUZZ_CASES` overrides it.

@@ -261,7 +261,7 @@ pub(crate) fn is_login(entry: &Entry) -> bool {
 
 /// Whether an entry from etcd's log may change the list of members or the cluster version. Such an
 /// entry changes no other data.
-pub fn is_about_members(entry: &Entry) -> bool {
+pub(crate) fn is_about_members(entry: &Entry) -> bool {
     const FIELDS: [u32; 3] = [
         field::V2_METHOD,
         field::MEMBER_ATTRIBUTES,

@@ -19,7 +19,7 @@ use crate::state::machine::command::{
 
 /// Makes an entry in etcd's format. `stele_members` returns the ids of the members if all of them
 /// run stele. It is called only for the commands that need it.
-pub fn encode(
+pub(crate) fn encode(
     header: Header,
     body: Body,
     stele_members: impl FnOnce() -> Option<Vec<u64>>,
@@ -92,7 +92,7 @@ pub fn encode(
 /// Makes the entry that adds a founder, one of the cluster's initial members. Each founder writes
 /// these entries to its own log, and the logs must match. The bytes are therefore exactly those
 /// that etcd 3.7 writes.
-pub fn adding_founder(member: &Member) -> Entry {
+pub(crate) fn adding_founder(member: &Member) -> Entry {
     let context = serde_json::to_vec(&JsonMember::from(member));
     entry_of(&ConfChange {
         proposal_id: 0,

@@ -18,7 +18,7 @@ pub struct LeaseEntry {
 
 /// Reads an entry of either format. Returns `None` for all other commands. That includes
 /// undecodable ones, which stop the member when it applies them.
-pub fn lease_entry(entry: &Entry) -> Option<LeaseEntry> {
+pub(crate) fn lease_entry(entry: &Entry) -> Option<LeaseEntry> {
     if entry.entry_type != EntryType::EntryNormal {
         return None;
     }

@@ -37,14 +37,16 @@ mod proposing;
 mod tests;
 mod txn;
 
-pub use beside_etcd::commands::{check_beside_etcd, check_beside_etcd_3_5};
 pub(crate) use beside_etcd::hazards::{EtcdHazard, EtcdReplay, etcd_hazard};
 pub(crate) use client_tag::ClientTag;
+pub(crate) use decode::is_about_members;
 pub(crate) use decode::is_login;
-pub use decode::{EntryDecoder, is_about_members, proposal_id};
-pub use encode::{adding_founder, encode};
-pub use error::EntryError;
-pub use leases::{LeaseEntry, lease_entry};
+pub use decode::{EntryDecoder, proposal_id};
+pub(crate) use encode::adding_founder;
+#[cfg(test)]
+pub(crate) use encode::encode;
+pub(crate) use error::EntryError;
+pub(crate) use leases::{LeaseEntry, lease_entry};
 pub(crate) use proposing::{Unproposable, check_proposal, encode_proposal};
 #[cfg(test)]
 pub(crate) use tests::first_format::in_first_format;
@@ -54,7 +56,7 @@ use crate::state::machine::command::Body;
 /// The deepest nesting of transactions in an entry. Go's protobuf library decodes at most 10,000
 /// levels of messages, and each nested transaction takes two levels. With default options etcd
 /// accepts a depth of 128.
-pub const MAX_ENTRY_TXN_DEPTH: usize = 5000;
+pub(crate) const MAX_ENTRY_TXN_DEPTH: usize = 5000;
 
 /// The stack size of a thread that decodes or applies entries. Both recurse once per level of
 /// nesting, and take a few kilobytes per level. Only the used part of a stack occupies memory.

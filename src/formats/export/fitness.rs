@@ -69,8 +69,7 @@ pub(super) fn check_state(
     if state.removed.contains(&member_id) {
         return Err(Unfit::Removed(member_id));
     }
-    if state.last_applied().index == 0 || state.members.iter().all(|member| member.id != member_id)
-    {
+    if state.applied.index == 0 || state.members.iter().all(|member| member.id != member_id) {
         return Err(Unfit::Joining);
     }
     if let Some(quota) = state.quotas.first() {
@@ -126,7 +125,7 @@ mod tests {
 
     fn state(minor: u32) -> Contents {
         Contents {
-            applied: (9, 3),
+            applied: (9, 3).into(),
             members: vec![Member {
                 id: 1,
                 ..Member::default()

@@ -140,7 +140,7 @@ fn build(
     let store = Store::open_read_only(engine)?;
     let contents = Contents::read(&store.changes()?)?;
     fitness::check_state(identity.member_id, &contents, release)?;
-    let applied = contents.last_applied();
+    let applied = contents.applied;
     if applied == FIRST_ENTRY
         && store.revision() > 1
         && !dir.markers().path(MarkerFile::Origin).exists()
@@ -199,7 +199,7 @@ fn read_log(
     is_installed: bool,
 ) -> Result<(HardState, Vec<Entry>), ExportError> {
     let index = applied.index;
-    let log = Wal::open_checked(
+    let log = Wal::open(
         &WalSettings::on_disk(dir),
         identity.member_id,
         index,
@@ -220,7 +220,7 @@ fn read_log(
 }
 
 fn snapshot_metadata(contents: &Contents) -> RaftSnapshotMetadata {
-    let LogId { index, term } = contents.last_applied();
+    let LogId { index, term } = contents.applied;
     RaftSnapshotMetadata {
         index,
         term,

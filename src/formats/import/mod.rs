@@ -47,7 +47,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The options of the member that matter for an import.
 #[derive(Debug, Clone)]
-pub struct ImportSettings {
+pub(crate) struct ImportSettings {
     pub wal_dir: Option<PathBuf>,
     pub keeps_etcd_files: bool,
     pub storage: storage::Settings,
@@ -55,7 +55,7 @@ pub struct ImportSettings {
 }
 
 #[derive(Debug, Error)]
-pub enum ImportError {
+pub(crate) enum ImportError {
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
@@ -95,15 +95,8 @@ fn unfit(path: &Path, problem: impl ToString) -> ImportError {
     }
 }
 
-/// Imports the etcd member in `dir` in one go. The caller must then call [`LockedDir::open`].
-pub fn run(dir: &mut LockedDir, settings: &ImportSettings) -> Result<(), ImportError> {
-    let import = Import::begin(dir, settings, None)?;
-    import.convert()?;
-    import.commit()
-}
-
 /// An import under way. If it is dropped, etcd can still use the directory.
-pub struct Import<'d> {
+pub(crate) struct Import<'d> {
     /// `None` if there is nothing to import.
     source: Option<EtcdData>,
     /// Every member that etcd's files mention. Some may have left the cluster.
@@ -116,17 +109,10 @@ pub struct Import<'d> {
 impl<'d> Import<'d> {
     /// Locks and reads etcd's files. With `--force-new-cluster`, `forced_urls` has this member's
     /// peer URLs.
-    pub fn begin(
-        dir: &'d mut LockedDir,
-        settings: &'d ImportSettings,
-        forced_urls: Option<Vec<String>>,
-    ) -> Result<Import<'d>, ImportError> {
-        Import::begin_as(dir, settings, forced_urls, &|| None)
-    }
-
-    /// Like [`Import::begin`]. Beside an empty `--wal-dir`, it also accepts the log of a restore, if
-    /// that has the ids that `founding` returns.
-    pub(crate) fn begin_as(
+    ///
+    /// Beside an empty `--wal-dir`, it also accepts the log of a restore, if that has the ids that
+    /// `founding` returns.
+    pub(crate) fn begin(
         dir: &'d mut LockedDir,
         settings: &'d ImportSettings,
         forced_urls: Option<Vec<String>>,
@@ -151,24 +137,24 @@ impl<'d> Import<'d> {
     }
 
     /// `None` if there is nothing to import.
-    pub fn identity(&self) -> Option<Identity> {
+    pub(crate) fn identity(&self) -> Option<Identity> {
         self.source.as_ref().map(|source| source.identity)
     }
 
     /// Every member that etcd's files mention, including this one. Some may have left the cluster.
-    pub fn members(&self) -> &[Member] {
+    pub(crate) fn members(&self) -> &[Member] {
         &self.members
     }
 
     /// The revision and the compacted revision of etcd's database, if there is one.
-    pub fn revisions(&self) -> Option<(i64, i64)> {
+    pub(crate) fn revisions(&self) -> Option<(i64, i64)> {
         let database = self.source.as_ref()?.database.as_ref()?;
         Some((database.revision(), database.compacted_revision()))
     }
 
     /// Writes stele's files beside etcd's. Returns the new state, unless there is nothing to
     /// import.
-    pub fn convert(&self) -> Result<Option<Arc<Engine>>, ImportError> {
+    pub(crate) fn convert(&self) -> Result<Option<Arc<Engine>>, ImportError> {
         let (files, settings) = (&self.files, self.settings);
         let Some(source) = &self.source else {
             info!("etcd never completed its first start, so there is nothing to import");
@@ -205,7 +191,7 @@ impl<'d> Import<'d> {
             cluster_id: source.identity.cluster_id,
             is_stele: true,
         };
-        wal::create_on_disk(files.new_wal_dir(), metadata, base, &tail.hard_state, rest)?;
+        wal::create(files.new_wal_dir(), metadata, base, &tail.hard_state, rest)?;
         info!(
             keys = loaded.map(|loaded| loaded.keys),
             revision = loaded.map(|loaded| loaded.revision),
@@ -218,9 +204,9 @@ impl<'d> Import<'d> {
 
     /// Puts stele's files in place of etcd's. The state that [`Import::convert`] returned must have
     /// been dropped. The caller must then call [`LockedDir::open`].
-    pub fn commit(self) -> Result<(), ImportError> {
+    pub(crate) fn commit(self) -> Result<(), ImportError> {
         let keeps_files = self.settings.keeps_etcd_files;
-        Ok(self.files.commit_holding(keeps_files, self.source)?)
+        Ok(self.files.commit(keeps_files, self.source)?)
     }
 
     /// Adds the members to the state and applies `entries`. Returns the last applied entry.
@@ -235,7 +221,7 @@ impl<'d> Import<'d> {
         let mut is_removed = cluster.removed.contains(&id);
         let mut is_listed = cluster.members.iter().any(|each| each.id == id);
         if source.member_changes.is_empty() {
-            cluster.applied = source.tail.base.into();
+            cluster.applied = source.tail.base;
         }
         cluster.write(engine, Some(source.identity))?;
         // Open the machine only if there are entries to apply, because opening it counts all keys.
@@ -263,12 +249,12 @@ impl<'d> Import<'d> {
             let published = machine.published();
             is_removed = published.is_removed(id);
             is_listed = published.members().iter().any(|each| each.id == id);
-            cluster.applied = machine.last_applied().into();
+            cluster.applied = machine.last_applied();
         }
         match (is_removed, is_listed) {
             (true, _) if !self.is_forced_new => Err(ImportError::Removed(id)),
             (false, false) => Err(ImportError::Joining(id)),
-            _ => Ok(cluster.last_applied()),
+            _ => Ok(cluster.applied),
         }
     }
 }

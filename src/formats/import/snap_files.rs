@@ -28,10 +28,7 @@ pub(super) fn newest(dir: &Path, index: u64) -> Result<ImportedCluster, ImportEr
     for (applied, path) in files.into_iter().rev() {
         match parse(&fs::read(&path).map_err(|error| unfit(&path, error))?) {
             Ok(cluster) => {
-                return Ok(ImportedCluster {
-                    applied: applied.into(),
-                    ..cluster
-                });
+                return Ok(ImportedCluster { applied, ..cluster });
             }
             Err(error) => warn!(file = %path.display(), %error, "skipped a damaged snapshot file"),
         }

@@ -72,15 +72,15 @@ impl EtcdData {
             Some((file, rows)) => (Some(file), rows),
             None => (None, ClusterRows::default()),
         };
-        let mut contents = log.read(rows.cluster.last_applied().index)?;
+        let mut contents = log.read(rows.cluster.applied.index)?;
         // When etcd receives a snapshot, it first records it in the log and then renames the
         // received database into place. If etcd stopped in between, read the received file.
-        if let Some(LogId { index, .. }) = contents.snapshot_ids().last() {
+        if let Some(&LogId { index, .. }) = contents.snapshots.last() {
             let received = snap_dir.join(format!("{index:016x}.snap.db"));
-            if index > rows.cluster.last_applied().index && received.exists() {
+            if index > rows.cluster.applied.index && received.exists() {
                 let read = read_database(&received, SnapshotFile::open(&received, false))?;
                 (database, rows) = (Some(read.0), read.1);
-                contents = log.read(rows.cluster.last_applied().index)?;
+                contents = log.read(rows.cluster.applied.index)?;
             }
         }
         if database.is_none() && !has_every_write(&contents) {
@@ -141,7 +141,7 @@ fn find_restored_log(
         return Err(unfit(wal_dir, problem));
     };
 
-    let applied_index = rows.cluster.last_applied().index;
+    let applied_index = rows.cluster.applied.index;
     let log = wal::WalReader::open(&default_dir)?.read_with(applied_index, |_| false)?;
     if !is_unused_restore(&log, applied_index) {
         let problem = format!(
@@ -182,19 +182,19 @@ pub(super) fn is_unused_restore(log: &wal::LogContents, applied_index: u64) -> b
         index: applied_index,
         term: 1,
     };
-    log.hard_state.term == restored.term && log.snapshot_ids().last() == Some(restored)
+    log.hard_state.term == restored.term && log.snapshots.last() == Some(&restored)
 }
 
 /// Whether the log alone gives the state. A log with a snapshot may not, even if it begins with
 /// entry 1: the keys of a restored cluster are only in the database.
 fn has_every_write(log: &wal::LogContents) -> bool {
     log.entries.first().is_some_and(|first| first.index == 1)
-        && log.snapshot_ids().all(|id| id.index == 0)
+        && log.snapshots.iter().all(|id| id.index == 0)
 }
 
 /// The database's applied index, and its term or 0.
 pub(super) fn applied_in(rows: &ClusterRows, log: &wal::LogContents, is_forced_new: bool) -> LogId {
-    let LogId { index, term } = rows.cluster.last_applied();
+    let LogId { index, term } = rows.cluster.applied;
     // etcd 3.4 never writes the term, so the row is left from a restored snapshot.
     let is_3_4 = rows
         .cluster
@@ -240,14 +240,14 @@ fn rebuild_members(
     base: LogId,
 ) -> Result<(ImportedCluster, Vec<Entry>), ImportError> {
     let earlier = snap_files::newest(snap_dir, base.index)?;
-    let range = earlier.last_applied().index + 1..=base.index;
+    let range = earlier.applied.index + 1..=base.index;
     let mut entries = log.read_with(*range.start(), is_about_members)?.entries;
     // The snapshot file has the keys up to here, and reading it gives the same warning.
     if entries.iter().any(sets_v2_key) {
         warn!("the keys of etcd's v2 API are not imported");
     }
     entries.retain(|entry| range.contains(&entry.index));
-    let last = entries.last().map_or(earlier.last_applied(), LogId::from);
+    let last = entries.last().map_or(earlier.applied, LogId::from);
     if entries.len() != range.count() || last != base {
         warn!(
             "etcd's log is incomplete, so the members come from its database; check `etcdctl \
@@ -282,9 +282,7 @@ fn sets_v2_key(entry: &Entry) -> bool {
 }
 
 fn is_unused((database, rows): &(SnapshotFile, ClusterRows)) -> bool {
-    database.changes() == 0
-        && rows.cluster.last_applied().index == 0
-        && rows.cluster.members.is_empty()
+    database.changes() == 0 && rows.cluster.applied.index == 0 && rows.cluster.members.is_empty()
 }
 
 fn read_database(
@@ -313,7 +311,9 @@ impl Tail {
         log: wal::LogContents,
     ) -> Result<Tail, String> {
         let logged = log.entries.iter().map(LogId::from);
-        let logged = logged.chain(log.snapshot_ids()).chain([LogId::default()]);
+        let logged = logged
+            .chain(log.snapshots.iter().copied())
+            .chain([LogId::default()]);
         let logged_term = logged
             .filter(|id| id.index == index)
             .map(|id| id.term)

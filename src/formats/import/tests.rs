@@ -21,7 +21,7 @@ fn log(commit: u64) -> wal::LogContents {
             commit,
             ..HardState::default()
         },
-        snapshots: vec![(4, 2)],
+        snapshots: vec![(4, 2).into()],
         entries: (5..=8).map(|index| entry(index, Vec::new())).collect(),
     }
 }
@@ -54,7 +54,7 @@ fn the_tail_continues_the_database() {
 #[test]
 fn entries_that_a_snapshot_has_replaced_are_dropped() {
     let log = wal::LogContents {
-        snapshots: vec![(6, 3)],
+        snapshots: vec![(6, 3).into()],
         ..log(6)
     };
     let tail = Tail::after((6, 3).into(), log).unwrap();
@@ -78,7 +78,7 @@ fn a_restore_is_unused_until_its_log_or_its_database_advances() {
     ] {
         let mut log = wal::LogContents::default();
         log.hard_state.term = log_term;
-        log.snapshots.push(snapshot);
+        log.snapshots.push(snapshot.into());
         let found = source::is_unused_restore(&log, applied_index);
         assert_eq!(found, is_unused, "{case}");
     }
@@ -88,7 +88,7 @@ fn a_restore_is_unused_until_its_log_or_its_database_advances() {
 fn rows(cluster_version: Option<&str>) -> snapshot::ClusterRows {
     let version = |text| snapshot::parse_version(text).unwrap();
     let mut rows = snapshot::ClusterRows::default();
-    rows.cluster.applied = (7, 9);
+    rows.cluster.applied = (7, 9).into();
     rows.cluster.version = cluster_version.map(version);
     rows.storage_version = Some(version("3.7.0"));
     rows

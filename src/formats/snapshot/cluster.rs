@@ -6,11 +6,12 @@ use serde::Deserialize;
 use super::file::{FileError, RowResult, SnapshotFile, visit_rows};
 use super::schema::{self, CLUSTER, MEMBERS, MEMBERS_REMOVED, META};
 use crate::proto::JsonMember;
+use crate::state::log_id::LogId;
 use crate::state::machine::ImportedCluster;
 use crate::state::machine::version::Version;
 
 #[derive(Debug, Default)]
-pub struct ClusterRows {
+pub(crate) struct ClusterRows {
     /// The membership and the applied index and term. The term is 0 before etcd 3.5.
     pub cluster: ImportedCluster,
     /// Missing before etcd 3.6.
@@ -18,7 +19,7 @@ pub struct ClusterRows {
 }
 
 impl ClusterRows {
-    pub fn read(file: &SnapshotFile) -> Result<ClusterRows, FileError> {
+    pub(crate) fn read(file: &SnapshotFile) -> Result<ClusterRows, FileError> {
         let mut rows = ClusterRows::default();
         for bucket in [META, CLUSTER, MEMBERS, MEMBERS_REMOVED] {
             visit_rows(&file.reader, bucket, |key, value| {
@@ -29,7 +30,7 @@ impl ClusterRows {
     }
 
     /// Fails if the database has a schema that is newer than this release.
-    pub fn check_schema(&self) -> Result<(), String> {
+    pub(crate) fn check_schema(&self) -> Result<(), String> {
         let own = Version::OWN;
         match self.storage_version {
             Some(found) if found.release() > own.release() => {
@@ -44,7 +45,7 @@ impl ClusterRows {
 
     fn add(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> RowResult<()> {
         let cluster = &mut self.cluster;
-        let (index, term) = &mut cluster.applied;
+        let LogId { index, term } = &mut cluster.applied;
         let number = || value.try_into().map(u64::from_be_bytes);
         match (bucket, key) {
             (META, schema::APPLIED_INDEX) => *index = number()?,
@@ -104,7 +105,7 @@ pub(in crate::formats) fn raft_learners(file: &SnapshotFile) -> Result<Vec<u64>,
 }
 
 /// Parses a version of etcd, such as `3.6.0`.
-pub fn parse_version(text: &str) -> Result<Version, String> {
+pub(crate) fn parse_version(text: &str) -> Result<Version, String> {
     let mut numbers = text.split('.').map(str::parse);
     match (numbers.next(), numbers.next()) {
         (Some(Ok(major)), Some(Ok(minor))) => Ok(Version {

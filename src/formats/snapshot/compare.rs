@@ -36,7 +36,7 @@ pub(crate) const NOT_COMPARED: &str = "not compared";
 
 /// Where a member's list of members is read.
 #[derive(Debug, Clone)]
-pub enum MemberSource {
+pub(crate) enum MemberSource {
     File,
     /// Before 3.6, etcd's database may have stale rows of members. This is the list that the member
     /// serves, which lacks the removed members.
@@ -58,7 +58,7 @@ impl MemberSource {
 
 /// One item in which the files differ.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DifferingItem {
+pub(crate) struct DifferingItem {
     /// The item's name, such as `user alice`.
     pub item: String,
     /// Its value in each file, or `None` if the file lacks it.
@@ -67,7 +67,7 @@ pub struct DifferingItem {
 
 /// The result of comparing files.
 #[derive(Debug, Default)]
-pub struct Comparison {
+pub(crate) struct Comparison {
     /// The revision up to which the keys were compared. `None` if the files are compacted to
     /// different revisions, because their hashes are then not comparable.
     pub revision: Option<i64>,
@@ -76,13 +76,9 @@ pub struct Comparison {
     pub others: Vec<DifferingItem>,
 }
 
-pub fn compare(files: &[SnapshotFile]) -> Result<Comparison, HashError> {
-    Ok(compare_members(files, &vec![MemberSource::File; files.len()])?.0)
-}
-
-/// Like [`compare()`], with one source for each file. Also returns the users whose passwords could
-/// not be compared.
-pub fn compare_members(
+/// Compares the files, each of which has one source. Also returns the users whose passwords could not be
+/// compared.
+pub(crate) fn compare(
     files: &[SnapshotFile],
     sources: &[MemberSource],
 ) -> Result<(Comparison, Vec<String>), HashError> {

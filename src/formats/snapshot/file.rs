@@ -66,7 +66,7 @@ const MAX_RECORD_BYTES: usize = 1 << 30;
 const PLACEHOLDER_START: &[u8] = b"This member belongs to stele";
 
 /// The length of the SHA-256 checksum at the end of a saved snapshot.
-pub const CHECKSUM_LEN: usize = 32;
+pub(crate) const CHECKSUM_LEN: usize = 32;
 
 /// The fields of `etcdutl snapshot status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

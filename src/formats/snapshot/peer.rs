@@ -16,7 +16,7 @@ use crate::state::mvcc::Changes;
 use crate::state::storage::{Engine, OpenError, Settings, StorageError};
 
 #[derive(Debug, Error)]
-pub enum PeerSnapshotError {
+pub(crate) enum PeerSnapshotError {
     #[error(
         "the receiver runs etcd, which cannot enforce quotas on prefixes; \
          remove them with `stele quota remove`"
@@ -35,13 +35,13 @@ pub enum PeerSnapshotError {
 }
 
 /// A member's state at one moment, ready to be sent to etcd.
-pub struct PeerSnapshot {
+pub(crate) struct PeerSnapshot {
     changes: Changes,
     contents: Contents,
 }
 
 impl PeerSnapshot {
-    pub fn of(changes: Changes) -> Result<PeerSnapshot, PeerSnapshotError> {
+    pub(crate) fn of(changes: Changes) -> Result<PeerSnapshot, PeerSnapshotError> {
         let contents = Contents::read(&changes)?;
         if !contents.quotas.is_empty() {
             return Err(PeerSnapshotError::HasQuotas);
@@ -49,7 +49,7 @@ impl PeerSnapshot {
         Ok(PeerSnapshot { changes, contents })
     }
 
-    pub fn description(&self) -> Description {
+    pub(crate) fn description(&self) -> Description {
         Description {
             applied: self.contents.applied,
             conf: self.contents.conf.clone(),
@@ -57,14 +57,14 @@ impl PeerSnapshot {
     }
 
     /// The `data` of raft's snapshot.
-    pub fn v2_store(&self) -> Vec<u8> {
+    pub(crate) fn v2_store(&self) -> Vec<u8> {
         v2_store::write(&self.contents)
     }
 
     /// Writes the database. `open` receives the database's size and returns the output. It is
     /// called only once that size is computed, which takes a while for a large store. `go_on` is
     /// called regularly, and cancels the work by returning false.
-    pub fn save<F: Write>(
+    pub(crate) fn save<F: Write>(
         &self,
         open: impl FnOnce(u64) -> F,
         go_on: impl FnMut() -> bool,
@@ -84,7 +84,7 @@ impl PeerSnapshot {
 
 /// Converts the database that a peer has sent into a durable state in the new directory `dir`.
 /// `announced` is the metadata in raft's snapshot message, and `store` is the v2 store in it.
-pub fn load_from_peer(
+pub(crate) fn load_from_peer(
     database: &Path,
     announced: &Description,
     store: &[u8],
@@ -97,7 +97,7 @@ pub fn load_from_peer(
     let mut cluster = rows.cluster;
     // An etcd that has just restarted may announce an index that its database has already passed.
     // Refuse such a snapshot, or the entries between the two indexes would be applied twice.
-    let (found, expected) = (cluster.last_applied().index, announced.last_applied().index);
+    let (found, expected) = (cluster.applied.index, announced.applied.index);
     if found > expected {
         let problem =
             format!("its consistent index is {found}, but the raft snapshot has index {expected}");

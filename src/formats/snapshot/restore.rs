@@ -44,7 +44,7 @@ pub enum RestoreError {
 
 /// The new cluster that a restore creates.
 #[derive(Debug, Clone)]
-pub struct Founding {
+pub(crate) struct Founding {
     pub identity: Identity,
     /// All members of the new cluster.
     pub members: Vec<Member>,
@@ -69,7 +69,7 @@ const CHANGES_PER_REPORT: u64 = 10_000;
 
 /// Creates a data directory in `dir`, which must be missing, empty, or left by an interrupted
 /// restore. `report` receives the progress, from 0 to 1. After an error the new files are removed.
-pub fn restore(
+pub(crate) fn restore(
     file: &SnapshotFile,
     dir: &Path,
     founding: &Founding,
@@ -224,7 +224,7 @@ fn is_next((main, sub): (i64, u32), next: (i64, u32)) -> bool {
 }
 
 /// Validates the file as a restore would, but writes nothing.
-pub fn check(file: &SnapshotFile) -> Result<(), RestoreError> {
+pub(crate) fn check(file: &SnapshotFile) -> Result<(), RestoreError> {
     read_history(file, |_, _| Ok(()))?;
     all_of::<Lease>(file, schema::LEASE)?;
     alarms_and_accounts(file)?;

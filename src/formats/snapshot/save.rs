@@ -21,7 +21,7 @@ use crate::state::storage::StorageError;
 
 /// Why a snapshot failed.
 #[derive(Debug, Error)]
-pub enum SaveError {
+pub(crate) enum SaveError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error("cannot write the snapshot: {0}")]
@@ -155,7 +155,7 @@ pub(super) fn small_buckets(
     if let Some(text) = version.and_then(storage_version) {
         put(schema::META, schema::STORAGE_VERSION_NAME, text.as_bytes());
     }
-    let LogId { index, term } = contents.last_applied();
+    let LogId { index, term } = contents.applied;
     put(schema::META, schema::APPLIED_INDEX, &index.to_be_bytes());
     put(schema::META, schema::APPLIED_TERM, &term.to_be_bytes());
     if changes.compacted_revision() >= 0 {

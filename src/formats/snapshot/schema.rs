@@ -54,7 +54,7 @@ pub(super) const COMPACT_FINISHED: &[u8] = b"finishedCompactRev";
 pub(super) const STORAGE_VERSION_NAME: &[u8] = b"storageVersion";
 
 /// The newest schema that we write. The server reports it as its storage version.
-pub const STORAGE_VERSION: &str = "3.7.0";
+pub(crate) const STORAGE_VERSION: &str = "3.7.0";
 
 /// `leasepb.Lease`.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]

@@ -21,7 +21,7 @@ const BURST_BYTES: usize = 8 * PIECE_BYTES;
 
 /// The next bytes of a snapshot.
 #[derive(Debug, Clone)]
-pub struct Piece {
+pub(crate) struct Piece {
     pub bytes: Bytes,
     /// The number of database bytes that follow this piece, excluding the checksum.
     pub remaining_bytes: u64,
@@ -29,7 +29,7 @@ pub struct Piece {
 
 /// Encodes a store as an etcd database followed by its SHA-256, and calls `send` with each piece.
 /// `go_on` is called regularly and may sleep. Stops if either callback returns false.
-pub fn stream(
+pub(crate) fn stream(
     changes: &Changes,
     go_on: impl FnMut() -> bool,
     mut send: impl FnMut(Piece) -> bool,
@@ -38,7 +38,7 @@ pub fn stream(
 }
 
 /// Like [`stream()`], but `send` also gets the file's storage version, which is empty before 3.6.
-pub fn stream_with_version(
+pub(crate) fn stream_with_version(
     changes: &Changes,
     go_on: impl FnMut() -> bool,
     mut send: impl FnMut(Piece, &str) -> bool,

@@ -179,7 +179,7 @@ impl Fixture {
     }
 
     fn commit(&mut self) {
-        let (index, term) = self.writer.applied();
+        let crate::state::log_id::LogId { index, term } = self.writer.last_applied();
         self.writer.commit(index + 1, term.max(1)).unwrap();
     }
 
@@ -622,7 +622,7 @@ fn passwords_are_compared_only_if_their_salts_are_equal() {
     ] {
         let files = [("a", "x"), other].map(with_hash);
         let sources = [MemberSource::File, MemberSource::File];
-        let (found, salted) = compare_members(&files, &sources).unwrap();
+        let (found, salted) = compare(&files, &sources).unwrap();
         assert_eq!((found.others.len(), salted.len()), (differences, notes));
     }
 }
@@ -644,7 +644,7 @@ fn a_served_member_list_replaces_stale_rows() {
         (MemberSource::Served(vec![member("wrong")]), 1),
         (MemberSource::Unknown, 0),
     ] {
-        let (found, _) = compare_members(&files, &[MemberSource::File, source]).unwrap();
+        let (found, _) = compare(&files, &[MemberSource::File, source]).unwrap();
         assert_eq!(found.others.len(), differences);
     }
 }

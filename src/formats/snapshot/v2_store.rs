@@ -34,7 +34,7 @@ struct Node {
 
 /// Reads the members and the cluster version. `learners` comes from raft's configuration. The
 /// `isLearner` flag in the JSON is ignored, because etcd clears it when a learner's URLs change.
-pub fn read(store: &[u8], learners: &[u64]) -> Result<ImportedCluster, Box<dyn Error>> {
+pub(crate) fn read(store: &[u8], learners: &[u64]) -> Result<ImportedCluster, Box<dyn Error>> {
     let Store { root } = serde_json::from_slice(store)?;
     if root.below(&["1"]).next().is_some() {
         tracing::warn!("the keys of etcd's v2 API are not imported");

@@ -55,7 +55,7 @@ pub trait SegmentFile: Send + Sync {
 }
 
 /// A real directory. It is created with mode 0700, and its files with 0600.
-pub struct DiskDirectory(pub PathBuf);
+pub(crate) struct DiskDirectory(pub PathBuf);
 
 impl DiskDirectory {
     /// Opens a file with a POSIX lock, because `flock` would not exclude etcd. Closing any

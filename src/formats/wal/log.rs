@@ -26,8 +26,8 @@ use crate::state::storage::{DiskFailure, FailureKind};
 /// The index of this many entries takes 20 MB of memory.
 pub(crate) const MAX_KEPT_ENTRIES: u64 = 400_000;
 
-/// Calls [`Wal::create_after`] on a real disk, and closes the new log.
-pub fn create_on_disk(
+/// Calls [`Wal::create`] on a real disk, and closes the new log.
+pub(crate) fn create(
     dir: &Path,
     metadata: Metadata,
     base: LogId,
@@ -35,10 +35,10 @@ pub fn create_on_disk(
     entries: &[Entry],
 ) -> Result<(), WalError> {
     let settings = WalSettings::on_disk(dir);
-    Wal::create_after(&settings, metadata, base, hard_state, entries).map(drop)
+    Wal::create(&settings, metadata, base, hard_state, entries).map(drop)
 }
 
-/// Like [`create_on_disk`], but the log begins with the record of a snapshot as etcd writes it.
+/// Like [`create`], but the log begins with the record of a snapshot as etcd writes it.
 pub(crate) fn create_for_etcd(
     dir: &Path,
     metadata: Metadata,
@@ -95,7 +95,7 @@ struct Durable {
 impl Wal {
     /// Atomically creates a log in a directory that does not contain one yet. `base` is the entry
     /// before the first one.
-    pub fn create_after(
+    pub fn create(
         settings: &WalSettings,
         metadata: Metadata,
         base: LogId,
@@ -122,7 +122,7 @@ impl Wal {
     /// The log must begin at or before the index `applied`. Up to `history_entries` entries before
     /// that index stay readable for lagging peers, if they are still on disk.
     /// `losses` says whether a log that has lost writes is refused.
-    pub(crate) fn open_checked(
+    pub fn open(
         settings: &WalSettings,
         member_id: u64,
         applied: u64,
@@ -178,7 +178,7 @@ impl Wal {
     }
 
     /// The entry before the first one.
-    pub fn base_id(&self) -> LogId {
+    pub fn base(&self) -> LogId {
         self.durable.lock().index.base()
     }
 

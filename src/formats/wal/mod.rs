@@ -42,8 +42,6 @@ pub(crate) mod raft_engine;
 mod reader;
 mod record;
 mod recovery;
-#[path = "../../released/wal.rs"]
-mod released;
 mod remains;
 mod reserved;
 mod scan;
@@ -53,16 +51,17 @@ mod spares;
 pub(crate) mod tests;
 mod writer;
 
-pub use disk::{Directory, DiskDirectory, SegmentFile};
+pub use disk::{Directory, SegmentFile};
 pub use error::WalError;
+pub use log::Wal;
+pub(crate) use log::create;
 pub(crate) use log::{MAX_KEPT_ENTRIES, create_for_etcd};
-pub use log::{Wal, create_on_disk};
-pub use raft::eraftpb::{Entry, EntryType, HardState};
+pub(crate) use raft::eraftpb::EntryType;
+pub use raft::eraftpb::{Entry, HardState};
 pub use reader::{LogContents, WalReader, first_index, metadata};
 pub use record::Metadata;
-pub(crate) use recovery::{LogHistory, Losses};
-#[doc(hidden)]
-pub use released::create;
+pub(crate) use recovery::LogHistory;
+pub use recovery::Losses;
 pub(crate) use remains::LogRemains;
 pub(crate) use writer::SEGMENT_BYTES;
 pub use writer::WalSettings;

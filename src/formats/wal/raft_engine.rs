@@ -88,7 +88,7 @@ impl<'a> OldFiles<'a> {
                 .ok_or_else(|| self.missing(index))
         };
         let entries: Vec<_> = indexes.map(take).collect::<Result<_, _>>()?;
-        let log = Wal::create_after(settings, metadata, old.base, &old.hard_state, &entries)?;
+        let log = Wal::create(settings, metadata, old.base, &old.hard_state, &entries)?;
         tracing::info!(
             entries = entries.len(),
             "converted the raft log to etcd's format"

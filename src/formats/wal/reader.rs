@@ -44,7 +44,7 @@ pub struct WalReader {
 pub struct LogContents {
     pub hard_state: HardState,
     /// The index and term of each snapshot that the commit index covers, oldest first.
-    pub snapshots: Vec<(u64, u64)>,
+    pub snapshots: Vec<LogId>,
     /// Consecutive entries, normally starting at the requested index. They start later if etcd has
     /// purged the earlier entries, or has received a snapshot in their place.
     pub entries: Vec<Entry>,
@@ -96,23 +96,16 @@ impl WalReader {
             tracing::warn!(%file, offset, "ignored an incomplete write at the end of the raft log");
         }
         let commit = contents.hard_state.commit;
-        contents
-            .snapshots
-            .retain(|&id| LogId::from(id).index <= commit);
+        contents.snapshots.retain(|id| id.index <= commit);
         Ok(contents)
     }
 }
 
 impl LogContents {
-    /// [`Self::snapshots`] with named fields.
-    pub fn snapshot_ids(&self) -> impl DoubleEndedIterator<Item = LogId> {
-        self.snapshots.iter().copied().map(LogId::from)
-    }
-
     fn add(&mut self, record: Record, from: u64) -> Result<(), &'static str> {
         match record {
             Record::State(state) => self.hard_state = state,
-            Record::Snapshot(snapshot) => self.snapshots.push(snapshot.into()),
+            Record::Snapshot(snapshot) => self.snapshots.push(snapshot),
             Record::Entry(entry) => {
                 while self
                     .entries
@@ -124,7 +117,7 @@ impl LogContents {
                     .last()
                     .is_some_and(|last| last.index + 1 < entry.index)
                 {
-                    if !self.snapshot_ids().any(|id| id.index == entry.index - 1) {
+                    if !self.snapshots.iter().any(|id| id.index == entry.index - 1) {
                         return Err(ENTRY_GAP);
                     }
                     self.entries.clear();

@@ -22,7 +22,7 @@ const MAX_HISTORY_SEGMENTS: usize = 4;
 
 /// How much of the log before the applied entry is read at startup.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LogHistory {
+pub struct LogHistory {
     pub(crate) entries: u64,
     /// Counts if it is more than [`MAX_HISTORY_SEGMENTS`].
     pub(crate) segments: usize,
@@ -39,7 +39,7 @@ impl From<u64> for LogHistory {
 
 /// Whether a log may be opened if it shows that writes were lost. A crash leaves no such sign.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Losses {
+pub enum Losses {
     /// Clients and other voters rely on what this member has acknowledged.
     Refused,
     /// A copy of a running member has such signs, although it has lost nothing.

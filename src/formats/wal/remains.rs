@@ -180,7 +180,7 @@ mod tests {
             segment_bytes: 4096,
             ..settings
         };
-        let log = Wal::create_after(&settings, OWNER, base, &state(2, 0, 0), &[]).unwrap();
+        let log = Wal::create(&settings, OWNER, base, &state(2, 0, 0), &[]).unwrap();
         for (index, term) in [(1, 2), (2, 2), (3, 2), (2, 3), (3, 3), (4, 3)] {
             // With a sector of zeros, the damaged last write looks like a torn one.
             let zeros = vec![0; if index == 4 { 1024 } else { 0 }];

@@ -92,6 +92,8 @@ fn remove(dir: &dyn Directory, name: &str) -> Result<(), WalError> {
 
 #[cfg(test)]
 mod tests {
+    use crate::formats::wal::Losses;
+    use crate::state::log_id::LogId;
     use std::fs::{self, File};
     use std::os::unix::fs::MetadataExt as _;
     use std::path::{Path, PathBuf};
@@ -121,7 +123,14 @@ mod tests {
 
     /// A log of ten full segments, of which only the last is needed.
     fn trimmed_log(dir: &Path) -> Wal {
-        let log = Wal::create(&settings(dir), OWNER, (0, 0), &state(1, 1, 0), &[]).unwrap();
+        let log = Wal::create(
+            &settings(dir),
+            OWNER,
+            LogId::default(),
+            &state(1, 1, 0),
+            &[],
+        )
+        .unwrap();
         (0..10).for_each(|_| _ = append(&log, 5000));
         log.trim(10);
         log
@@ -161,7 +170,7 @@ mod tests {
         assert_eq!(segments.len(), 3);
         assert!(spares.last().is_none_or(|it| *it == inode(&segments[2])));
         drop(log);
-        let log = Wal::open(&settings(dir), OWNER.member_id, 10, 0).unwrap();
+        let log = Wal::open(&settings(dir), OWNER.member_id, 10, 0, Losses::Accepted).unwrap();
         assert_eq!(log.unwrap().read(12, 13, u64::MAX).unwrap(), [entry]);
         assert_eq!(files(dir, ".broken").len(), 0);
         assert_eq!(files(dir, SUFFIX).len(), 0, "an earlier process made them");

@@ -21,7 +21,7 @@ use tracing::info;
 use super::ClientInfo;
 use super::response::error;
 use crate::limits::LogLimit;
-pub use origins::Origins;
+pub(crate) use origins::Origins;
 use origins::{PageAccess, PageRequest};
 
 /// Every gRPC-Web content type starts with this.

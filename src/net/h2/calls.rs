@@ -366,10 +366,7 @@ impl<S: Service> Calls<S> {
         self.memory.data = self.memory.data - data_bytes + stream.data_bytes();
 
         let (code, end) = match stream.phase {
-            _ if has_panicked => {
-                contain(|| self.service.report_panic(&mut open.call));
-                (ErrorCode::Internal, End::Finished)
-            }
+            _ if has_panicked => (ErrorCode::Internal, End::Panicked),
             ResponsePhase::Sent if stream.is_request_complete => {
                 return self.close(id, End::Finished);
             }

@@ -46,17 +46,13 @@ pub enum ConnectionError {
 /// Serves a connection until the client closes it, or until `stop` resolves and the open calls have
 /// finished. `already_read` holds the bytes that the caller has already read from the socket.
 ///
-/// It asks the client to move to a new connection once `max_records` TLS records are written.
-/// Open calls continue.
-///
 /// # Errors
 /// If the connection ended in any other way.
-pub async fn serve_records<S: Service>(
+pub async fn serve<S: Service>(
     socket: impl AsyncRead + AsyncWrite + Unpin,
     already_read: &[u8],
     service: S,
     limits: Limits,
-    max_records: u64,
     stop: impl Future<Output = ()>,
 ) -> Result<(), ConnectionError> {
     let now = Instant::now();
@@ -67,7 +63,7 @@ pub async fn serve_records<S: Service>(
         is_input_closed: false,
         needs_flush: false,
         records: 0,
-        max_records,
+        max_records: limits.max_records,
         timer: Box::pin(tokio::time::sleep_until(now + IDLE_AFTER)),
         last_read: now,
         last_traffic: Some(now),

@@ -41,7 +41,7 @@ enum ExchangeStage {
 
 /// A response extension that limits how long the client may take to read the response.
 #[derive(Debug, Clone, Copy)]
-pub struct ResponseTimers {
+pub(crate) struct ResponseTimers {
     pub stall_limit: Duration,
     pub deadline: Option<Instant>,
 }

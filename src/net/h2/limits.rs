@@ -21,7 +21,7 @@ use super::frame::{ErrorCode, MAX_PAYLOAD_BYTES, Violation};
 
 /// Limit on the decoded header fields of one request, as in Go's HTTP/1 server. grpc-go allows 16
 /// MB, but metadata stays in memory for the whole call, and real clients send far less.
-pub const MAX_HEADER_BYTES: usize = 1 << 20;
+pub(crate) const MAX_HEADER_BYTES: usize = 1 << 20;
 
 /// Limit on an encoded header block, including its frame headers. Exceeding it ends the connection.
 /// It is twice `MAX_HEADER_BYTES`, so that a slightly oversized request gets status 431 and the
@@ -97,7 +97,7 @@ pub const STALL_LIMIT: Duration = Duration::from_secs(60);
 pub(in crate::net) const NEED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most data in one TLS record (RFC 5246, 6.2.1).
-pub const TLS_RECORD_BYTES: usize = 16 << 10;
+pub(crate) const TLS_RECORD_BYTES: usize = 16 << 10;
 
 /// The limits that differ between ports or connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +112,8 @@ pub struct Limits {
     pub min_ping_interval: Duration,
     /// How long open calls may keep running after shutdown begins.
     pub drain_limit: Duration,
+    /// After this many TLS records, the client is asked to reconnect. Open calls continue.
+    pub max_records: u64,
 }
 
 impl Default for Limits {
@@ -123,6 +125,7 @@ impl Default for Limits {
             ping_timeout: Duration::from_secs(20),
             min_ping_interval: Duration::from_secs(5),
             drain_limit: Duration::from_secs(5),
+            max_records: u64::MAX,
         }
     }
 }

@@ -26,25 +26,23 @@ mod huffman;
 mod intake;
 mod limits;
 mod output;
-#[path = "../../released/h2.rs"]
-mod released;
 mod service;
 mod session;
 mod stalls;
 mod stream;
 mod wakes;
 
-pub use connection::{ConnectionError, serve_records};
-pub use exchange::{Exchange, RequestBody, ResponseTimers};
+pub use connection::{ConnectionError, serve};
+pub use exchange::Exchange;
+pub(crate) use exchange::ResponseTimers;
 pub use frame::{ErrorCode, PREFACE, Violation};
 pub use head::Head;
 pub use hpack::HeaderDecoder;
 pub use intake::RequestBudget;
 pub(crate) use limits::CallMemory;
 pub(super) use limits::{CONNECTION_WINDOW_BYTES, NEED_CHECK_INTERVAL, PEER_WINDOW_BYTES};
-pub use limits::{Limits, MAX_HEADER_BYTES, STALL_LIMIT, TLS_RECORD_BYTES};
-#[doc(hidden)]
-pub use released::serve;
+pub use limits::{Limits, STALL_LIMIT};
+pub(crate) use limits::{MAX_HEADER_BYTES, TLS_RECORD_BYTES};
 pub use service::{End, Service};
 pub use session::Session;
 pub(super) use stalls::RESPONSE_STALLED;

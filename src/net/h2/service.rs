@@ -30,9 +30,6 @@ pub trait Service {
     /// between its polls.
     fn end_pass(&mut self) {}
 
-    /// Runs before [`Service::close`] if [`Service::poll`] has panicked.
-    fn report_panic(&mut self, _call: &mut Self::Call) {}
-
     /// Runs when the connection has refused or reset a call because of a limit.
     fn report_limit(&mut self, _reason: &'static str) {}
 
@@ -45,8 +42,10 @@ pub trait Service {
 /// Why a call ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// The whole response is in the output buffer, or the service has reset the stream or panicked.
+    /// The whole response is in the output buffer, or the service has reset the stream.
     Finished,
+    /// [`Service::poll`] has panicked.
+    Panicked,
     /// The client reset the stream, or violated the protocol on that stream.
     Cancelled,
     /// The deadline from [`Stream::set_deadline`] has passed.

@@ -4,7 +4,6 @@
 //! queued, so a long response must produce more only while [`Stream::is_flushed`].
 
 use std::collections::VecDeque;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,9 +58,8 @@ pub(super) struct StreamState {
     pub(super) deadline: Option<Instant>,
     pub(super) wake_at: Option<Instant>,
     pub(super) stall_limit: Option<Duration>,
-    /// If set, `stall_limit` applies only while this memory is needed. It is only read, so a panic
-    /// cannot leave it half changed.
-    pub(super) memory: Option<AssertUnwindSafe<Arc<dyn HeldMemory>>>,
+    /// If set, `stall_limit` applies only while this memory is needed.
+    pub(super) memory: Option<Arc<dyn HeldMemory>>,
     /// Since when the stream has been unable to send.
     pub(super) blocked_since: Option<Instant>,
 }
@@ -247,7 +245,7 @@ impl<'a> Stream<'a> {
 
     /// Keeps `memory` until the stream closes. The stall limit applies only while it is needed.
     pub(crate) fn hold(&mut self, memory: Arc<dyn HeldMemory>) {
-        self.state.memory = Some(AssertUnwindSafe(memory));
+        self.state.memory = Some(memory);
     }
 
     /// Sends as much queued data as fits, then the trailers if they are due.

@@ -97,12 +97,6 @@ impl<S: h2::Service> h2::Service for Dispatcher<S> {
         self.grpc.end_pass();
     }
 
-    fn report_panic(&mut self, call: &mut Self::Call) {
-        if let RoutedCall::Grpc(call) = call {
-            self.grpc.report_panic(call);
-        }
-    }
-
     fn report_limit(&mut self, reason: &'static str) {
         limit_log::ended_call(&self.http.client, reason);
     }
@@ -112,7 +106,7 @@ impl<S: h2::Service> h2::Service for Dispatcher<S> {
     }
 }
 
-pub struct RouterBridge {
+pub(crate) struct RouterBridge {
     services: HttpServices,
     client: Arc<ClientInfo>,
 }

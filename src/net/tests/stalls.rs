@@ -117,7 +117,7 @@ impl NeededFrom {
 
     /// Services whose responses hold this memory, and whose clients stall at once.
     fn services(self: &Arc<Self>) -> PortServices<Router> {
-        let memory = ResponseMemory::of(self.clone(), None);
+        let memory = ResponseMemory::new(self.clone(), None);
         let respond = move || async move { (Extension(memory), large_body()) };
         let mut services = PortServices::from_router(Router::new().fallback(respond));
         services.http.stall_limit = Duration::ZERO;
@@ -215,4 +215,10 @@ fn services(routes: Router) -> PortServices<Router> {
         Ok(status.into_http())
     };
     with_grpc_web(routes, GrpcChannel::new(tower::service_fn(call)))
+}
+
+impl h2::HeldMemory for tokio::sync::OwnedSemaphorePermit {
+    fn is_needed(&self) -> bool {
+        true
+    }
 }

@@ -54,7 +54,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
-use rustls::server::{NoServerSessionStorage, VerifierBuilderError};
+use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, ServerConfig, SignatureScheme};
 use thiserror::Error;
@@ -65,13 +65,13 @@ use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 
 pub(crate) use authorities::signers::lacks_signer;
-pub use client_auth::ClientAuth;
+pub(crate) use client_auth::ClientAuth;
 pub(crate) use dialing::is_server_name;
-pub use dialing::{ClientTls, KeyPair, Trust};
+pub(crate) use dialing::{ClientTls, KeyPair, Trust};
 pub(crate) use expiry::CertificateFile;
 use rejection::Rejection;
-pub use self_made::{SelfMade, SelfMadeError};
-pub use suites::is_cipher_suite;
+pub(crate) use self_made::{SelfMade, SelfMadeError};
+pub(crate) use suites::is_cipher_suite;
 use suites::{provider, versions};
 pub(crate) use system_roots::SystemRoots;
 use terms::Terms;
@@ -139,9 +139,6 @@ pub enum TlsError {
         cert_file: PathBuf,
         key_file: PathBuf,
     },
-    /// Never returned. It remains for code that names it.
-    #[error("cannot set up certificate verification: {0}")]
-    Verifier(#[from] VerifierBuilderError),
     #[error(
         "none of the cipher suites in --cipher-suites is supported; list at least one ECDHE suite \
          with GCM or ChaCha20"

@@ -37,7 +37,7 @@ pub(super) fn provider(
 
 /// Whether Go knows this cipher suite. An unknown name is a configuration error, while a known
 /// suite that we cannot offer is ignored.
-pub fn is_cipher_suite(name: &str) -> bool {
+pub(crate) fn is_cipher_suite(name: &str) -> bool {
     WEAK_SUITES.contains(&name)
         || aws_lc_rs::ALL_CIPHER_SUITES
             .iter()

@@ -26,7 +26,7 @@ pub(in crate::node) struct Admitter {
 impl Admitter {
     pub(in crate::node) fn new(config: &Config, peers: Peers) -> Admitter {
         let token = config
-            .private()
+            .initial
             .is_auto
             .then(|| config.initial.cluster_token.clone());
         Admitter {

@@ -42,7 +42,7 @@ pub(in crate::node) async fn settle(
 ) {
     let id = member.identity.member_id;
     let log_limit = WaitLogLimit::default();
-    if !config.private().is_auto || !is_voter_id(id) {
+    if !config.initial.is_auto || !is_voter_id(id) {
         return;
     }
     become_voter(&member, &peers, &log_limit).await;
@@ -81,8 +81,7 @@ async fn wait_for_initial_majority(
     log_limit: &WaitLogLimit,
 ) {
     let is_first_term = || member.consensus.status().term <= FIRST_ENTRY.term + 1;
-    let is_restored =
-        config.private().restores_archive && store.revision() == store.compacted_revision();
+    let is_restored = config.restores_archive && store.revision() == store.compacted_revision();
     let is_new = || {
         let is_unwritten = is_restored || store.revision() <= 1;
         is_unwritten && (is_first_term() || member.published.removed().is_empty())

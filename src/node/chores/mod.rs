@@ -140,13 +140,8 @@ fn spawn_disk_chores(running: &mut JoinSet<()>, config: &Config, member: &Runnin
     let wal_dir = disks.wal_dir.clone();
     let limit = member.limit.clone();
     let log_reserve = member.data_dir.reserves().separate_log.clone();
-    let keeper = SpaceKeeper::of(limit.clone(), disks, log_reserve, config.compact_when_full);
-    running.spawn(
-        keeper
-            .limiting(member.hub.clone())
-            .keep_until_stopped()
-            .boxed(),
-    );
+    let keeper = SpaceKeeper::new(limit.clone(), disks, log_reserve, config.compact_when_full);
+    running.spawn(keeper.limiting(member.hub.clone()).run().boxed());
     running.spawn(full_disks::run(member.data(config), member.peers.clone(), limit).boxed());
 
     running.spawn(collect_garbage(member.store.clone()).boxed());
@@ -162,7 +157,7 @@ fn spawn_repair_chores(
     fetched: Option<FetchedSender>,
 ) -> CancellationToken {
     let data = member.data(config);
-    let scrub_period = config.private().scrub_period;
+    let scrub_period = config.scrub_period;
     if !scrub_period.is_zero() {
         running.spawn(scrub::run(data.clone(), member.store.clone(), scrub_period).boxed());
         running.spawn(comparing::run(data.clone(), member.subject(), stop, scrub_period).boxed());

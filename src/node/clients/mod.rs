@@ -63,7 +63,7 @@ pub(super) fn services(
     let gateway = config.has_gateway.then_some(gateway);
     let routes = web::router(probes, access.clone(), gateway, console);
 
-    let server = config.private().http2_server;
+    let server = config.http2_server;
     let separate =
         (!shares_port).then(|| PortServices::from_router(routes.clone()).served_by(server));
     let routes = shares_port.then_some(routes);

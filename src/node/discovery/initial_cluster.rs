@@ -35,10 +35,12 @@ pub(in crate::node) fn archive_owner(config: &Config) -> ArchiveOwner {
 }
 
 pub(in crate::node) async fn watch(config: Config, own_id: u64, published: Arc<Published>) {
-    let option = match config.private() {
-        options if options.restores_archive => "--stele-archive-restore",
-        options if options.is_auto => "--initial-cluster-state auto",
-        _ => return,
+    let option = if config.restores_archive {
+        "--stele-archive-restore"
+    } else if config.initial.is_auto {
+        "--initial-cluster-state auto"
+    } else {
+        return;
     };
     let mut members = published.members();
     let mut changed_at = Instant::now();
@@ -76,7 +78,7 @@ pub(in crate::node) async fn watch(config: Config, own_id: u64, published: Arc<P
 fn problem(config: &Config, peers: &[Member], stable_for: Duration) -> Option<String> {
     let is_voting = |peer: &&Member| !peer.is_learner && !peer.name.is_empty();
     let voters: Vec<_> = peers.iter().filter(is_voting).collect();
-    if config.initial.joins_existing || !(config.private().is_auto || voters.is_empty()) {
+    if config.initial.joins_existing || !(config.initial.is_auto || voters.is_empty()) {
         return Some("--initial-cluster-state must be auto".to_owned());
     }
     if config.initial.discovery.is_some() {

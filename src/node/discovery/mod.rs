@@ -21,7 +21,7 @@ pub(super) use service::ServiceError;
 
 /// Why no members were found.
 #[derive(Debug, Error)]
-pub enum DiscoveryError {
+pub(crate) enum DiscoveryError {
     #[error(transparent)]
     Resolver(#[from] DnsError),
     #[error("error querying DNS SRV records for _{service} {source}")]

@@ -22,7 +22,7 @@ use crate::proto::client::mvccpb::KeyValue;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Error)]
-pub enum ServiceError {
+pub(crate) enum ServiceError {
     #[error("discovery: size key not found")]
     NoSize,
     #[error("discovery: size key is bad")]

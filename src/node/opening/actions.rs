@@ -67,7 +67,7 @@ impl Startup {
         let needs_archive = member.start == Start::NewCluster && self.config.archive.is_some();
         let restored = match pass.from_archive {
             Some(FromArchive::Store(store)) => Some(store),
-            None if needs_archive && self.config.private().restores_archive => {
+            None if needs_archive && self.config.restores_archive => {
                 return self.restore(&member, pass.inspection).await;
             }
             None if needs_archive => return self.check_first_run(&member, pass.inspection).await,

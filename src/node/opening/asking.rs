@@ -53,7 +53,7 @@ impl PeerContact {
             list_error,
             listeners: Listeners::default(),
         };
-        if config.private().is_auto {
+        if config.initial.is_auto {
             contact.listen(config)?;
         }
         Ok(contact)
@@ -134,7 +134,7 @@ impl PeerContact {
 
 /// This member, and the URLs of each other member that the options list.
 async fn listed(config: &Config) -> Result<(MemberInfo, Vec<Vec<String>>), StartError> {
-    if config.private().is_auto {
+    if config.initial.is_auto {
         let (own, others) = auto::listed(config).await?;
         return Ok((own, others.into_iter().map(|other| other.urls).collect()));
     }

@@ -23,7 +23,7 @@ pub(super) async fn plan(config: &Config) -> Result<NewMember, StartError> {
     match first_start(config).await? {
         FirstStart::New(new) => {
             check_initial_members(config, &new).await?;
-            if config.private().restores_archive && new.members.len() > 1 {
+            if config.restores_archive && new.members.len() > 1 {
                 return Err(ConfigError::Invalid(SEVERAL_FOUNDERS.into()).into());
             }
             Ok(NewMember {

@@ -49,7 +49,7 @@ fn import_etcd(config: &Config, dir: &mut LockedDir) -> Result<(), StartError> {
         Ok(FirstStart::New(bootstrap)) => Some(bootstrap.identity),
         _ => None,
     };
-    let import = Import::begin_as(dir, &settings, forced_urls, &founding)?;
+    let import = Import::begin(dir, &settings, forced_urls, &founding)?;
     // With `--force-new-cluster` the member leaves its peers.
     let Some(identity) = import.identity().filter(|_| !config.cluster.is_forced_new) else {
         import.convert()?;

@@ -104,7 +104,7 @@ fn read(config: &Config, mode: &StartMode, dir: Arc<DataDir>) -> Result<MemberFi
         Err(Unusable::Log(fault, error)) if mode.owns_process() => {
             (DiskState::BadLog(fault), loading::without_advice(&error))
         }
-        Err(Unusable::FormerLog(error)) if mode.owns_process() && config.private().is_auto => {
+        Err(Unusable::FormerLog(error)) if mode.owns_process() && config.initial.is_auto => {
             (DiskState::Removed, error.to_string())
         }
         Err(unusable) => return Err(unusable.into_error()),
@@ -144,7 +144,7 @@ fn describe_unusable(
     {
         peers.clear();
     }
-    let limit = records::check_limit(&dir.markers(), config.private().max_repairs);
+    let limit = records::check_limit(&dir.markers(), config.max_repairs);
     UnusableData {
         dir,
         state,

@@ -112,7 +112,7 @@ pub(super) fn open(config: &Config, dir: Arc<DataDir>, engine: Engine) -> Result
         .as_ref()
         .map_or(0, |_| kept_log_segments(&raft.raft_dir));
     let wal = raft.wal().with_reserve(dir.reserves().log());
-    let log = consensus::open_log_checked(&raft, &wal, &machine, &engine, kept_segments, losses)?;
+    let log = consensus::open_log(&raft, &wal, &machine, &engine, kept_segments, losses)?;
 
     // `examine` accepts this marker only with `--force-new-cluster`, which makes the log valid again.
     markers.remove(MarkerFile::Forgot)?;

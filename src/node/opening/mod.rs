@@ -200,7 +200,7 @@ impl Startup {
         let finding = PassFinding {
             disk: inspection.files.state(),
             cluster,
-            is_auto: self.config.private().is_auto,
+            is_auto: self.config.initial.is_auto,
         };
         // After a move, the listed member was this process, and no other volume is expected.
         let grace = match (&self.mode, finding.disk) {
@@ -247,7 +247,7 @@ impl Startup {
 
     /// Asks the peers for the cluster's state, unless the decision does not depend on it.
     async fn ask_peers(&mut self, files: &MemberFiles) -> Result<ClusterView, StartError> {
-        let is_auto = self.config.private().is_auto;
+        let is_auto = self.config.initial.is_auto;
         let not_asked = ClusterView::without_leader(ClusterState::Unknown, Vec::new());
         let unusable = match files {
             MemberFiles::Sound(_) => return Ok(not_asked),

@@ -84,7 +84,7 @@ pub(in crate::node) async fn attempt(
         identity,
         members: members.to_vec(),
         owner: initial_cluster::archive_owner(config),
-        adopted_line: config.private().adopted_line.clone(),
+        adopted_line: config.adopted_line.clone(),
         cancelled: CancellationToken::new(),
     };
     let _cancel_on_drop = founder.cancelled.clone().drop_guard();

@@ -244,7 +244,7 @@ mod tests {
         let dir = open_data_dir(&config.data_dir).unwrap();
 
         let settings = WalSettings::on_disk(&dir.wal_dir(None));
-        let log = Wal::create_after(&settings, OWNER, LogId::default(), &state(2, 0, 0), &[]);
+        let log = Wal::create(&settings, OWNER, LogId::default(), &state(2, 0, 0), &[]);
         let log = log.unwrap();
         let hard_state = state(LOG_BASE.term, 0, LOG_BASE.index);
         log.persist(Some(LOG_BASE), &[], Some(hard_state)).unwrap();

@@ -56,7 +56,7 @@ impl Node {
         if self.chores.volume_mounted.is_cancelled() {
             return Some(StartMode::AfterMove(self.member_id));
         }
-        let is_auto = config.private().is_auto;
+        let is_auto = config.initial.is_auto;
         if ending == Some(Ending::Removed) {
             // It may have replaced itself while its volume was late.
             let has_served = *self.is_ready.borrow();

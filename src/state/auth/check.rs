@@ -35,10 +35,10 @@ pub enum Denied {
 }
 
 /// Returns the keys attached to a lease, or `None` if the lease does not exist.
-pub type LeaseKeys<'a> = dyn Fn(i64) -> Option<&'a BTreeSet<Bytes>> + 'a;
+pub(crate) type LeaseKeys<'a> = dyn Fn(i64) -> Option<&'a BTreeSet<Bytes>> + 'a;
 
 /// A lease lookup that finds nothing. Used for requests that cannot refer to a lease.
-pub fn no_leases<'a>() -> &'a LeaseKeys<'a> {
+pub(crate) fn no_leases<'a>() -> &'a LeaseKeys<'a> {
     &|_| None
 }
 
@@ -102,7 +102,7 @@ impl<'a> Check<'a> {
 
 /// The context for checking a raft entry, which a member that runs etcd may have proposed. Every
 /// check passes while auth is disabled.
-pub struct EntryCheck<'a> {
+pub(crate) struct EntryCheck<'a> {
     pub permissions: &'a Permissions,
     /// `None` if the caller is not authenticated. etcd accepts names that are not UTF-8.
     pub user: Option<&'a [u8]>,
@@ -115,7 +115,7 @@ pub struct EntryCheck<'a> {
 
 impl EntryCheck<'_> {
     /// Requires an authenticated user (AUT-39).
-    pub fn user(&self) -> Result<(), Denied> {
+    pub(crate) fn user(&self) -> Result<(), Denied> {
         if self.permissions.is_enabled() && self.user.is_none() {
             return Err(Denied::UserEmpty);
         }
@@ -123,7 +123,7 @@ impl EntryCheck<'_> {
     }
 
     /// Requires the root role (AUT-40). Ignores the auth revision (AUT-8).
-    pub fn root(&self) -> Result<(), Denied> {
+    pub(crate) fn root(&self) -> Result<(), Denied> {
         if !self.permissions.is_enabled() {
             return Ok(());
         }
@@ -139,7 +139,7 @@ impl EntryCheck<'_> {
     }
 
     /// Requires access to the whole range, given as in etcd's API (AUT-29, AUT-30).
-    pub fn keys(&self, access: Access, key: &[u8], range_end: &[u8]) -> Result<(), Denied> {
+    pub(crate) fn keys(&self, access: Access, key: &[u8], range_end: &[u8]) -> Result<(), Denied> {
         if !self.permissions.is_enabled() {
             return Ok(());
         }
@@ -159,7 +159,7 @@ impl EntryCheck<'_> {
     }
 
     /// Requires access to every key attached to the lease, if it exists (AUT-41, AUT-42).
-    pub fn lease(&self, access: Access, id: i64) -> Result<(), Denied> {
+    pub(crate) fn lease(&self, access: Access, id: i64) -> Result<(), Denied> {
         self.key_set(access, |from| {
             let keys = (self.leases)(id);
             Ok(keys.and_then(|keys| keys.range::<[u8], _>((Included(from), Unbounded)).next()))
@@ -169,7 +169,7 @@ impl EntryCheck<'_> {
     /// Checks that the user may access every key in a sorted set. `seek(k)` returns the set's first
     /// key `>= k`. `seek` is called once for each permitted range that contains a key of the set,
     /// and at most once more.
-    pub fn key_set<K: AsRef<[u8]>, E: From<Denied>>(
+    pub(crate) fn key_set<K: AsRef<[u8]>, E: From<Denied>>(
         &self,
         access: Access,
         mut seek: impl FnMut(&[u8]) -> Result<Option<K>, E>,
@@ -192,7 +192,7 @@ impl EntryCheck<'_> {
 
     /// A put with a lease also requires write access to the keys already attached to that lease
     /// (AUT-31, AUT-32).
-    pub fn put(&self, request: &PutRequest) -> Result<(), Denied> {
+    pub(crate) fn put(&self, request: &PutRequest) -> Result<(), Denied> {
         self.keys(Access::Write, &request.key, b"")?;
         if request.lease != 0 {
             self.lease(Access::Write, request.lease)?;
@@ -204,7 +204,7 @@ impl EntryCheck<'_> {
     }
 
     /// Requires write access, and read access too with `prev_kv` (AUT-33).
-    pub fn delete_range(&self, request: &DeleteRangeRequest) -> Result<(), Denied> {
+    pub(crate) fn delete_range(&self, request: &DeleteRangeRequest) -> Result<(), Denied> {
         self.keys(Access::Write, &request.key, &request.range_end)?;
         if request.prev_kv {
             self.keys(Access::Read, &request.key, &request.range_end)?;
@@ -213,7 +213,7 @@ impl EntryCheck<'_> {
     }
 
     /// Checks the compares and both branches (AUT-34).
-    pub fn txn(&self, request: &TxnRequest) -> Result<(), Denied> {
+    pub(crate) fn txn(&self, request: &TxnRequest) -> Result<(), Denied> {
         if !self.permissions.is_enabled() {
             return Ok(());
         }

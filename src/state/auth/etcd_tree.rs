@@ -10,7 +10,7 @@ use super::range::{PermittedEnd, PermittedRange};
 
 /// How a release of etcd orders the nodes of its tree. Equal nodes keep their order of insertion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TreeOrder {
+pub(crate) enum TreeOrder {
     /// Before 3.7.
     ByStart,
     /// From 3.7 on.

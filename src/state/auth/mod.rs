@@ -21,17 +21,18 @@ mod jwt;
 mod password;
 mod permission;
 mod range;
-pub mod table;
-pub mod token;
+pub(crate) mod table;
+pub(crate) mod token;
 
 use std::sync::Arc;
 
-pub use check::{Check, Denied, EntryCheck, LeaseKeys, no_leases};
-pub use etcd_tree::TreeOrder;
-pub use jwt::{Jwt, JwtError, JwtSettings};
-pub use password::{PasswordError, Passwords, hash_password};
-pub use permission::{Access, Permissions, ROOT, UserPermissions};
-pub use table::AuthError;
+pub use check::Denied;
+pub(crate) use check::{Check, EntryCheck, no_leases};
+pub(crate) use etcd_tree::TreeOrder;
+pub(crate) use jwt::{Jwt, JwtError, JwtSettings};
+pub(crate) use password::{PasswordError, Passwords, hash_password};
+pub use permission::{Access, Permissions, ROOT};
+pub(crate) use table::AuthError;
 pub use token::Tokens;
 
 /// An authenticated user, and the auth revision at the time of authentication.

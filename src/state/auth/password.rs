@@ -35,7 +35,7 @@ pub enum PasswordError {
 
 /// Hashes and verifies passwords with limited concurrency.
 #[derive(Debug)]
-pub struct Passwords {
+pub(crate) struct Passwords {
     cost: u32,
     /// One permit for each running hash.
     running: Arc<Semaphore>,
@@ -47,7 +47,7 @@ pub struct Passwords {
 
 impl Passwords {
     /// `cost` is bcrypt's cost factor, from 4 to 31. Raising it by one doubles the work.
-    pub fn new(cost: u32) -> Passwords {
+    pub(crate) fn new(cost: u32) -> Passwords {
         // Leave half of the cores to other requests.
         let cores = threads::cores() / 2;
         Passwords {
@@ -59,7 +59,7 @@ impl Passwords {
     }
 
     /// Refuses a password that cannot be hashed.
-    pub fn check_length(password: &str) -> Result<(), PasswordError> {
+    pub(crate) fn check_length(password: &str) -> Result<(), PasswordError> {
         match password.len() <= MAX_PASSWORD_BYTES {
             true => Ok(()),
             false => Err(PasswordError::TooLong),
@@ -67,7 +67,7 @@ impl Passwords {
     }
 
     /// Hashes a password with a new random salt.
-    pub async fn hash(&self, password: Zeroizing<String>) -> Result<String, PasswordError> {
+    pub(crate) async fn hash(&self, password: Zeroizing<String>) -> Result<String, PasswordError> {
         Passwords::check_length(&password)?;
         let cost = self.cost;
         self.run(move || hash_password(&password, cost)).await?
@@ -75,7 +75,7 @@ impl Passwords {
 
     /// Whether the password matches `hash`. If `hash` is `None`, the check takes just as long and
     /// returns false, so the timing does not reveal which users exist.
-    pub async fn verify(
+    pub(crate) async fn verify(
         &self,
         password: Zeroizing<String>,
         hash: Option<Vec<u8>>,
@@ -116,7 +116,7 @@ impl From<Overloaded> for PasswordError {
 }
 
 /// Hashes the first 72 bytes of a password on the caller's thread.
-pub fn hash_password(password: &str, cost: u32) -> Result<String, PasswordError> {
+pub(crate) fn hash_password(password: &str, cost: u32) -> Result<String, PasswordError> {
     let hash = bcrypt::hash_with_result(password, cost).map_err(|_| PasswordError::NoSalt)?;
     // Use the `$2a$` format, as Go's library does.
     Ok(hash.format_for_version(bcrypt::Version::TwoA))

@@ -7,9 +7,8 @@
 //! The lessor learns of grants and revocations as they are applied. `chores::expire_leases` asks it
 //! for expired leases and proposes their revocation, in batches that their `sizes` limit.
 
-pub mod lessor;
+pub(crate) mod lessor;
 pub(crate) mod sizes;
-pub mod table;
+pub(crate) mod table;
 
-pub use lessor::{Lessor, Remaining, Renewal, Standing};
-pub use table::{GrantError, LeaseTable};
+pub use lessor::{Lessor, Renewal};

@@ -24,7 +24,7 @@ use super::sizes::LeaseSizes;
 use crate::state::storage::{Bounds, Column, Engine, Lookup, MetaRows, StorageError, keys};
 
 /// The longest TTL that can be granted, about 285 years (LEA-2).
-pub const MAX_TTL_SECONDS: i64 = 9_000_000_000;
+pub(crate) const MAX_TTL_SECONDS: i64 = 9_000_000_000;
 
 const LEASE_PREFIX: &[u8] = b"lease/";
 const ATTACH_PREFIX: &[u8] = b"attach/";
@@ -38,7 +38,7 @@ const MANY_KEY_BYTES: usize = 1 << 20;
 
 /// Why a lease was not granted. Every member reaches the same result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub enum GrantError {
+pub(crate) enum GrantError {
     #[error("lease already exists")]
     Exists,
     #[error("too large lease TTL")]
@@ -48,7 +48,7 @@ pub enum GrantError {
 /// A lease's remaining time, as measured by the leader of `term`. The checkpoint with the highest
 /// term and sequence number wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Checkpoint {
+pub(crate) struct Checkpoint {
     /// 0 means the full TTL.
     pub remaining_seconds: i64,
     pub term: u64,
@@ -93,7 +93,7 @@ pub struct LeaseTime {
 ///
 /// Invariants: a key is attached to at most one lease (LEA-8), and that lease exists.
 #[derive(Debug, Default)]
-pub struct LeaseTable {
+pub(crate) struct LeaseTable {
     leases: HashMap<i64, StoredLease>,
     key_count: usize,
     sizes: Arc<LeaseSizes>,
@@ -144,7 +144,7 @@ impl LeaseTable {
 
     /// Adds a lease. The TTL must already be raised to the minimum (LEA-3). That cannot be done
     /// here, because the minimum depends on settings that may differ between members.
-    pub fn grant(
+    pub(crate) fn grant(
         &mut self,
         rows: &mut impl MetaRows,
         id: i64,
@@ -166,7 +166,12 @@ impl LeaseTable {
     }
 
     /// Stores a checkpoint. Returns false if the lease does not exist or has a newer checkpoint.
-    pub fn checkpoint(&mut self, rows: &mut impl MetaRows, id: i64, made: Checkpoint) -> bool {
+    pub(crate) fn checkpoint(
+        &mut self,
+        rows: &mut impl MetaRows,
+        id: i64,
+        made: Checkpoint,
+    ) -> bool {
         let Some(lease) = self.leases.get_mut(&id) else {
             return false;
         };
@@ -192,7 +197,7 @@ impl LeaseTable {
 
     /// Removes a lease and returns its keys, which the caller must delete. Returns `None` if the
     /// lease does not exist.
-    pub fn revoke(&mut self, rows: &mut impl MetaRows, id: i64) -> Option<BTreeSet<Bytes>> {
+    pub(crate) fn revoke(&mut self, rows: &mut impl MetaRows, id: i64) -> Option<BTreeSet<Bytes>> {
         let lease = self.leases.remove(&id)?;
         self.key_count -= lease.keys.len();
         self.sizes.update(id, 0);
@@ -211,12 +216,12 @@ impl LeaseTable {
     }
 
     /// Whether the lease exists. False for 0, which means "no lease".
-    pub fn contains(&self, id: i64) -> bool {
+    pub(crate) fn contains(&self, id: i64) -> bool {
         self.leases.contains_key(&id)
     }
 
     /// The keys attached to a lease, or `None` if it does not exist.
-    pub fn keys(&self, id: i64) -> Option<&BTreeSet<Bytes>> {
+    pub(crate) fn keys(&self, id: i64) -> Option<&BTreeSet<Bytes>> {
         self.leases.get(&id).map(|lease| &lease.keys)
     }
 
@@ -224,7 +229,13 @@ impl LeaseTable {
     ///
     /// # Panics
     /// When `new_lease` does not exist: the command should have been refused.
-    pub fn attach(&mut self, rows: &mut impl MetaRows, key: Bytes, new_lease: i64, old_lease: i64) {
+    pub(crate) fn attach(
+        &mut self,
+        rows: &mut impl MetaRows,
+        key: Bytes,
+        new_lease: i64,
+        old_lease: i64,
+    ) {
         if new_lease == old_lease {
             return;
         }
@@ -243,7 +254,7 @@ impl LeaseTable {
 
     /// Detaches a key from its lease, if it is attached. During a revocation this does nothing,
     /// because the lease is removed before its keys are deleted.
-    pub fn detach(&mut self, rows: &mut impl MetaRows, key: &[u8], old_lease: i64) {
+    pub(crate) fn detach(&mut self, rows: &mut impl MetaRows, key: &[u8], old_lease: i64) {
         if let Some(lease) = self.leases.get_mut(&old_lease)
             && lease.keys.remove(key)
         {
@@ -263,7 +274,7 @@ impl LeaseTable {
     }
 
     /// All leases, in arbitrary order.
-    pub fn leases(&self) -> impl Iterator<Item = LeaseTime> + '_ {
+    pub(crate) fn leases(&self) -> impl Iterator<Item = LeaseTime> + '_ {
         self.leases.iter().map(|(&id, lease)| LeaseTime {
             id,
             ttl_seconds: lease.ttl_seconds,
@@ -303,13 +314,13 @@ impl StoredLease {
 }
 
 /// Whether the committed state has the lease. Any thread may call this.
-pub fn is_stored(engine: &Engine, id: i64) -> Result<bool, StorageError> {
+pub(crate) fn is_stored(engine: &Engine, id: i64) -> Result<bool, StorageError> {
     Ok(engine.get(Column::Meta, &lease_row(id))?.is_some())
 }
 
 /// Reads a lease's keys from the committed state, sorted. Any thread may call this. The result is
 /// empty if the lease does not exist.
-pub fn attached_keys(engine: &Engine, id: i64) -> Result<Vec<Bytes>, StorageError> {
+pub(crate) fn attached_keys(engine: &Engine, id: i64) -> Result<Vec<Bytes>, StorageError> {
     let mut bytes = Vec::new();
     let mut places = Vec::new();
     scan_attached(engine, Some(id), |_, key| {
@@ -323,7 +334,7 @@ pub fn attached_keys(engine: &Engine, id: i64) -> Result<Vec<Bytes>, StorageErro
 }
 
 /// The first of the [`attached_keys`] at or after `from`.
-pub fn next_attached_key(
+pub(crate) fn next_attached_key(
     engine: &Engine,
     id: i64,
     from: &[u8],
@@ -338,7 +349,7 @@ pub fn next_attached_key(
 
 /// Visits the committed keys attached to `lease`, or to any lease if it is `None`. `visit` gets the
 /// lease id and the key, and can return `Break` to stop.
-pub fn scan_attached(
+pub(crate) fn scan_attached(
     engine: &Engine,
     lease: Option<i64>,
     mut visit: impl FnMut(i64, &[u8]) -> ControlFlow<()>,

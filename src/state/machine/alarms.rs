@@ -147,7 +147,7 @@ impl Machine {
 }
 
 /// Adds an active alarm to a state that is being built.
-pub fn put_alarm(batch: &mut Batch, alarm: &AlarmMember) {
+pub(crate) fn put_alarm(batch: &mut Batch, alarm: &AlarmMember) {
     let key = encode_key((alarm.member_id, alarm.alarm));
     batch.put(Column::Meta, &key, &[]);
 }

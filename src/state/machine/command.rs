@@ -12,9 +12,10 @@ pub use crate::proto::command::auth_change::Change as AuthChangeKind;
 pub use crate::proto::command::command::Body;
 pub use crate::proto::command::member_change::Kind as MemberChangeKind;
 pub use crate::proto::command::{
-    AuthChange, Command, Downgrade, Header, LeaseCheckpoint, LeaseCheckpoints, LeaseExpiry, Login,
-    MemberChange, Publish, Version,
+    AuthChange, Command, Header, LeaseCheckpoint, LeaseCheckpoints, LeaseExpiry, Login,
+    MemberChange, Publish,
 };
+pub(crate) use crate::proto::command::{Downgrade, Version};
 use crate::proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DeleteRangeRequest,
     DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest,
@@ -152,7 +153,7 @@ pub enum CommandError {
 
 /// Why a command or a read-only transaction failed.
 #[derive(Debug, Error)]
-pub enum ApplyError {
+pub(crate) enum ApplyError {
     #[error(transparent)]
     Rejected(#[from] CommandError),
     #[error(transparent)]

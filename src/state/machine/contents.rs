@@ -16,7 +16,7 @@ use crate::state::storage::StorageError;
 #[derive(Debug, Clone)]
 pub struct Contents {
     /// Index and term of the last entry applied.
-    pub applied: (u64, u64),
+    pub applied: LogId,
     /// Sorted by id.
     pub members: Vec<Member>,
     pub conf: Conf,
@@ -37,11 +37,6 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// [`Self::applied`] with named fields.
-    pub fn last_applied(&self) -> LogId {
-        self.applied.into()
-    }
-
     /// Reads only [`Self::forced_term`].
     pub(crate) fn forced_term_in(changes: &Changes) -> Result<u64, StorageError> {
         Ok(Members::open(changes.snapshot())?.forced_term)
@@ -54,7 +49,7 @@ impl Contents {
         let mut leases: Vec<LeaseTime> = LeaseTable::open_without_keys(state)?.leases().collect();
         leases.sort_unstable();
         Ok(Contents {
-            applied: applied_in(state)?.into(),
+            applied: applied_in(state)?,
             members: members.list(),
             conf: members.conf(),
             removed: members.removed(),

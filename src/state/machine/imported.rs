@@ -12,9 +12,9 @@ use crate::state::storage::{Batch, Column, Engine, Lookup as _, StorageError};
 
 /// The state of an etcd cluster after it has applied a given raft entry.
 #[derive(Debug, Clone, Default)]
-pub struct ImportedCluster {
+pub(crate) struct ImportedCluster {
     /// Index and term of the last entry that etcd applied.
-    pub applied: (u64, u64),
+    pub applied: LogId,
     pub members: Vec<Member>,
     pub removed: Vec<u64>,
     /// The cluster version, if etcd has decided it.
@@ -24,19 +24,18 @@ pub struct ImportedCluster {
 }
 
 impl ImportedCluster {
-    /// [`Self::applied`] with named fields.
-    pub fn last_applied(&self) -> LogId {
-        self.applied.into()
-    }
-
     /// Writes the cluster into a state that has no members yet. Pass no `identity` when building a
     /// raft snapshot, because the member that installs the snapshot adds its own identity.
-    pub fn write(&self, engine: &Engine, identity: Option<Identity>) -> Result<(), StorageError> {
+    pub(crate) fn write(
+        &self,
+        engine: &Engine,
+        identity: Option<Identity>,
+    ) -> Result<(), StorageError> {
         let mut batch = Batch::new();
         if let Some(identity) = identity {
             identity.put(&mut batch);
         }
-        let LogId { index, term } = self.last_applied();
+        let LogId { index, term } = self.applied;
         crate::state::mvcc::put_applied(&mut batch, index, term);
         let mut put = |key: &[u8], value: &[u8]| batch.put(Column::Meta, key, value);
         for member in self

@@ -22,25 +22,18 @@ const INSTALLED: &[u8] = b"installed";
 
 /// A snapshot's raft metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Description {
+pub(crate) struct Description {
     /// Index and term of the last entry that the snapshot includes.
-    pub applied: (u64, u64),
+    pub applied: LogId,
     /// The voters and learners in the snapshot.
     pub conf: Conf,
 }
 
-impl Description {
-    /// [`Self::applied`] with named fields.
-    pub fn last_applied(&self) -> LogId {
-        self.applied.into()
-    }
-}
-
 /// Reads the metadata of a copy made by [`Engine::checkpoint`], without modifying it.
-pub fn describe(engine: &Engine, dir: &Path) -> Result<Description, StorageError> {
+pub(crate) fn describe(engine: &Engine, dir: &Path) -> Result<Description, StorageError> {
     let checkpoint = engine.open_checkpoint(dir)?;
     Ok(Description {
-        applied: mvcc::applied_in(&checkpoint)?.into(),
+        applied: mvcc::applied_in(&checkpoint)?,
         conf: Members::open(&checkpoint)?.conf(),
     })
 }
@@ -167,7 +160,7 @@ mod tests {
         let mut receiver = open_at(&ours, 3);
         assert_eq!(is_just_installed(&receiver.engine), Ok(false));
 
-        receiver.install(&copy, (9, 1)).unwrap();
+        receiver.install_snapshot(&copy, (9, 1).into()).unwrap();
         assert_eq!(is_just_installed(&receiver.engine), Ok(true));
 
         receiver.skip(10, 1);
@@ -183,12 +176,14 @@ mod tests {
             open_at(&theirs, index).engine.checkpoint(&copy).unwrap();
 
             let mut receiver = open_at(&ours, 3);
-            let error = receiver.install(&copy, announced).unwrap_err();
+            let error = receiver
+                .install_snapshot(&copy, announced.into())
+                .unwrap_err();
             assert!(
                 error.to_string().contains("its sender announced"),
                 "{error}"
             );
-            assert_eq!(receiver.applied(), (3, 1));
+            assert_eq!(receiver.last_applied(), (3, 1).into());
         }
     }
 
@@ -206,7 +201,7 @@ mod tests {
         receiver.skip(3, 1);
         receiver.commit().unwrap();
 
-        let error = receiver.install(&copy, (9, 1)).unwrap_err();
+        let error = receiver.install_snapshot(&copy, (9, 1).into()).unwrap_err();
         assert!(error.to_string().contains("ends at revision 1"), "{error}");
         assert_eq!(receiver.writer.revision(), 2);
     }
@@ -229,11 +224,11 @@ mod tests {
             sender.engine.checkpoint(&copy).unwrap();
 
             let mut receiver = open_at(&ours, 3);
-            let error = receiver.install(&copy, (9, 1)).unwrap_err();
+            let error = receiver.install_snapshot(&copy, (9, 1).into()).unwrap_err();
             assert!(error.to_string().contains(row), "{error}");
             receiver.engine.flush().unwrap();
             drop(receiver);
-            assert_eq!(open(&ours).applied(), (3, 1));
+            assert_eq!(open(&ours).last_applied(), (3, 1).into());
         }
     }
 }

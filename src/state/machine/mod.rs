@@ -10,22 +10,22 @@
 
 mod alarms;
 mod auth;
-pub mod command;
+pub(crate) mod command;
 mod contents;
 mod etcd_auth;
 mod imported;
 mod install;
 mod kv;
-pub mod members;
+pub(crate) mod members;
 pub(crate) mod prefetch;
 mod published;
 mod quotas;
-pub mod release;
+pub(crate) mod release;
 pub(crate) mod reply;
 mod rights;
 mod rows;
-pub mod txn;
-pub mod version;
+pub(crate) mod txn;
+pub(crate) mod version;
 
 #[cfg(test)]
 mod tests;
@@ -34,17 +34,19 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-pub use alarms::put_alarm;
+pub(crate) use alarms::put_alarm;
 use command::{ApplyError, Header, LeaseCheckpoints, LeaseExpiry};
-pub use command::{Body, Command, CommandError, Deletion, Reply, Request};
+pub use command::{Body, Command, CommandError, Request};
+pub(crate) use command::{Deletion, Reply};
 pub use contents::Contents;
-pub use imported::ImportedCluster;
+pub(crate) use imported::ImportedCluster;
 pub(crate) use imported::forget_cluster;
-pub use install::{Description, describe};
+pub(crate) use install::{Description, describe};
 pub(crate) use install::{adopt, is_just_installed};
 pub use members::Conf;
-pub use members::history_id::HistoryId;
-pub use published::{EtcdAuth, Published};
+pub(crate) use members::history_id::HistoryId;
+pub(crate) use published::EtcdAuth;
+pub use published::Published;
 
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,

@@ -8,7 +8,7 @@
 use std::fmt;
 
 /// The first release of each line that applies all entries as stele does, in ascending order.
-pub const LOWEST_SAFE: [Release; 3] = [
+pub(crate) const LOWEST_SAFE: [Release; 3] = [
     Release::new(3, 5, 33),
     Release::new(3, 6, 14),
     Release::new(3, 7, 1),
@@ -53,7 +53,7 @@ const CORRECTIONS: [(&str, &[Release]); 7] = [
 
 /// A release of etcd, such as 3.5.16.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Release {
+pub(crate) struct Release {
     pub major: u32,
     pub minor: u32,
     pub patch: u32,
@@ -61,7 +61,7 @@ pub struct Release {
 
 /// What happens if a peer shares a cluster with stele.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Compatibility {
+pub(crate) enum Compatibility {
     /// The peer panics on stele's first entry, and again after each restart.
     Harmed,
     /// The peer applies a few requests differently. If a client sends one, the members' data differ.
@@ -72,7 +72,7 @@ pub enum Compatibility {
 }
 
 impl Release {
-    pub const fn new(major: u32, minor: u32, patch: u32) -> Release {
+    pub(crate) const fn new(major: u32, minor: u32, patch: u32) -> Release {
         Release {
             major,
             minor,
@@ -81,7 +81,7 @@ impl Release {
     }
 
     /// Parses `3.5.16`. A suffix such as `-rc.1`, `-k3s1` or `+git` is ignored.
-    pub fn parse(text: &str) -> Option<Release> {
+    pub(crate) fn parse(text: &str) -> Option<Release> {
         let numbers = text.split(['-', '+']).next()?.split('.');
         let numbers: Option<Vec<u32>> = numbers.map(|number| number.parse().ok()).collect();
         match numbers?[..] {
@@ -95,7 +95,7 @@ impl Release {
     ///
     /// stele reports a safe release at `/version` and in `Status`, so `runs_stele` may be false for
     /// those. In the header `X-Server-Version` it reports 3.7.0.
-    pub fn compatibility(self, runs_stele: bool) -> Compatibility {
+    pub(crate) fn compatibility(self, runs_stele: bool) -> Compatibility {
         if runs_stele {
             return Compatibility::Safe;
         }

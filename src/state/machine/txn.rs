@@ -90,20 +90,20 @@ pub(crate) fn of(command: impl Into<Body>) -> TxnRequest {
 }
 
 /// Whether both branches contain only ranges (TXN-29). A nested transaction is no range (TXN-30).
-pub fn is_read_only(request: &TxnRequest) -> bool {
+pub(crate) fn is_read_only(request: &TxnRequest) -> bool {
     let ops = || request.success.iter().chain(&request.failure);
     ops().all(|op| matches!(op.request, Some(Op::RequestRange(_))))
 }
 
 /// True when a read-only transaction need not wait for a quorum: all its
 /// ranges are serializable, or there are none (TXN-29).
-pub fn is_serializable(request: &TxnRequest) -> bool {
+pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
     let ops = || request.success.iter().chain(&request.failure);
     ops().all(|op| matches!(&op.request, Some(Op::RequestRange(range)) if range.serializable))
 }
 
 /// Whether the transaction contains a put at any depth.
-pub fn has_put(request: &TxnRequest) -> bool {
+pub(crate) fn has_put(request: &TxnRequest) -> bool {
     any_op(request, &|op| matches!(op, Op::RequestPut(_)))
 }
 
@@ -116,7 +116,10 @@ pub(crate) fn has_write(request: &TxnRequest) -> bool {
 ///
 /// # Errors
 /// `Rejected` when a range asks for a compacted or future revision.
-pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse, ApplyError> {
+pub(crate) fn read_only(
+    view: &impl Reads,
+    request: &TxnRequest,
+) -> Result<TxnResponse, ApplyError> {
     let path = Path::choose(view, request)?;
     path.check(&|op| match op {
         Op::RequestRange(range) => check_range(view, range),
@@ -131,7 +134,7 @@ pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse,
 }
 
 /// Whether [`exceeded_quota`] could find a quota that the transaction exceeds. Reads no keys.
-pub fn may_exceed_quota(store: &Store, request: &TxnRequest) -> bool {
+pub(crate) fn may_exceed_quota(store: &Store, request: &TxnRequest) -> bool {
     let mut branches = [&request.success, &request.failure].into_iter();
     store.has_quotas() && branches.any(|ops| store.may_exceed_quota(&plain_puts(ops)))
 }
@@ -139,7 +142,7 @@ pub fn may_exceed_quota(store: &Store, request: &TxnRequest) -> bool {
 /// Predicts whether a quota would refuse the transaction in the store's current state, and returns
 /// that error. Makes no prediction (`None`) if the compares could be slow to evaluate, or if the
 /// result depends on more than the sizes of the puts.
-pub fn exceeded_quota(
+pub(crate) fn exceeded_quota(
     store: &Store,
     request: &TxnRequest,
 ) -> Result<Option<QuotaError>, ReadError> {

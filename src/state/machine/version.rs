@@ -141,7 +141,7 @@ impl Version {
 
 /// The command set ([`Version::commands`]) that introduced this command. Add a new set and raise
 /// [`Version::OWN`] for each new command, and for each new field that members must not ignore.
-pub fn known_since(body: &Body) -> u32 {
+pub(crate) fn known_since(body: &Body) -> u32 {
     match body {
         #[cfg(test)]
         Body::Put(put) if put.key == KEY_OF_NEXT_SET => Version::OWN.commands + 1,
@@ -191,7 +191,7 @@ pub enum UnknownCommand {
 /// Returns the command's body if this release understands it. Enum values inside client requests
 /// are not checked: clients can send any number, and each command defines how it treats unknown
 /// values.
-pub fn read(command: &Command) -> Result<&Body, UnknownCommand> {
+pub(crate) fn read(command: &Command) -> Result<&Body, UnknownCommand> {
     let body = command.body.as_ref().ok_or(UnknownCommand::Body)?;
     if let Body::AuthChange(AuthChange { change: None }) = body {
         return Err(UnknownCommand::Body);

@@ -208,13 +208,8 @@ impl Store {
         Ok(size)
     }
 
-    /// An upper bound on [`DeletionSize::written_bytes`] for any range. Reads nothing.
-    pub fn max_deletion_bytes(&self) -> u64 {
-        self.deletion_bytes_of_all(self.total_bytes())
-    }
-
-    /// [`Store::max_deletion_bytes`] for a caller that knows the store's size.
-    pub(crate) fn deletion_bytes_of_all(&self, total_bytes: u64) -> u64 {
+    /// An upper bound on [`DeletionSize::written_bytes`] for any range, in a store of `total_bytes`.
+    pub(crate) fn max_deletion_bytes(&self, total_bytes: u64) -> u64 {
         total_bytes + self.keys_total() as u64 * DELETION_OVERHEAD_BYTES
     }
 

@@ -20,18 +20,18 @@ use super::{Column, StorageError};
 pub const REVISION: &[u8] = b"";
 
 /// Length of a revision in a key.
-pub const REVISION_LEN: usize = 12;
+pub(crate) const REVISION_LEN: usize = 12;
 
 const BY_KEY: u8 = b'k';
 const BY_REVISION: u8 = b'r';
 const SUPERSEDED: u8 = b'v';
 
 /// The prefixes of the `r` and `v` rows in `Deleted`.
-pub const DELETED_BY_REVISION: &[u8] = &[BY_REVISION];
-pub const SUPERSEDED_VALUES: &[u8] = &[SUPERSEDED];
+pub(crate) const DELETED_BY_REVISION: &[u8] = &[BY_REVISION];
+pub(crate) const SUPERSEDED_VALUES: &[u8] = &[SUPERSEDED];
 
 /// Encodes a revision as the key of a row in `Log` or `Values`.
-pub fn log(main: i64, sub: u32) -> [u8; REVISION_LEN] {
+pub(crate) fn log(main: i64, sub: u32) -> [u8; REVISION_LEN] {
     assert!(main >= 0, "revisions are never negative");
     let mut key = [0; REVISION_LEN];
     key[..8].copy_from_slice(&main.to_be_bytes());
@@ -40,7 +40,7 @@ pub fn log(main: i64, sub: u32) -> [u8; REVISION_LEN] {
 }
 
 /// Decodes the output of [`log`], from a key or a value. `None` if the bytes are not a revision.
-pub fn parse_revision(bytes: &[u8]) -> Option<(i64, u32)> {
+pub(crate) fn parse_revision(bytes: &[u8]) -> Option<(i64, u32)> {
     let (main, sub) = bytes.split_first_chunk()?;
     let main = i64::from_be_bytes(*main);
     let sub = u32::from_be_bytes(sub.try_into().ok()?);
@@ -48,18 +48,18 @@ pub fn parse_revision(bytes: &[u8]) -> Option<(i64, u32)> {
 }
 
 /// The reverse of [`log`] for a key read from the `Log` column.
-pub fn parse_log(key: &[u8]) -> Result<(i64, u32), StorageError> {
+pub(crate) fn parse_log(key: &[u8]) -> Result<(i64, u32), StorageError> {
     parse_revision(key)
         .ok_or_else(|| StorageError::corrupt(Column::Log, key, "the key is not a revision"))
 }
 
 /// The row key in `Deleted` that indexes a deletion by its user key.
-pub fn deleted_by_key(user_key: &[u8]) -> Vec<u8> {
+pub(crate) fn deleted_by_key(user_key: &[u8]) -> Vec<u8> {
     [&[BY_KEY], user_key].concat()
 }
 
 /// The user key in a `Deleted` row's key.
-pub fn parse_deleted_by_key(key: &[u8]) -> Result<&[u8], StorageError> {
+pub(crate) fn parse_deleted_by_key(key: &[u8]) -> Result<&[u8], StorageError> {
     match key.split_first() {
         Some((&BY_KEY, user_key)) if !user_key.is_empty() => Ok(user_key),
         _ => Err(malformed(key, "a user key")),
@@ -67,27 +67,27 @@ pub fn parse_deleted_by_key(key: &[u8]) -> Result<&[u8], StorageError> {
 }
 
 /// The row key in `Deleted` that indexes a deletion by its revision.
-pub fn deleted_by_revision(main: i64, sub: u32) -> [u8; 1 + REVISION_LEN] {
+pub(crate) fn deleted_by_revision(main: i64, sub: u32) -> [u8; 1 + REVISION_LEN] {
     let mut key = [BY_REVISION; 1 + REVISION_LEN];
     key[1..].copy_from_slice(&log(main, sub));
     key
 }
 
 /// The reverse of `deleted_by_revision`.
-pub fn parse_deleted_by_revision(key: &[u8]) -> Result<(i64, u32), StorageError> {
+pub(crate) fn parse_deleted_by_revision(key: &[u8]) -> Result<(i64, u32), StorageError> {
     let revision = key.strip_prefix(&[BY_REVISION]).and_then(parse_revision);
     revision.ok_or_else(|| malformed(key, "a deletion"))
 }
 
 /// The row key in `Deleted` for a change that superseded a large value.
-pub fn superseded_value(main: i64, sub: u32) -> [u8; 1 + REVISION_LEN] {
+pub(crate) fn superseded_value(main: i64, sub: u32) -> [u8; 1 + REVISION_LEN] {
     let mut key = [SUPERSEDED; 1 + REVISION_LEN];
     key[1..].copy_from_slice(&log(main, sub));
     key
 }
 
 /// The reverse of [`superseded_value`].
-pub fn parse_superseded_value(key: &[u8]) -> Result<(i64, u32), StorageError> {
+pub(crate) fn parse_superseded_value(key: &[u8]) -> Result<(i64, u32), StorageError> {
     let revision = key.strip_prefix(&[SUPERSEDED]).and_then(parse_revision);
     revision.ok_or_else(|| malformed(key, "a change"))
 }
@@ -98,7 +98,7 @@ fn malformed(key: &[u8], expected: &str) -> StorageError {
 }
 
 /// The smallest key greater than `key`.
-pub fn successor(key: &[u8]) -> Vec<u8> {
+pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 

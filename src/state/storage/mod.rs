@@ -13,13 +13,13 @@ mod batch;
 mod cached;
 mod columns;
 mod copies;
-pub mod data_dir;
+pub(crate) mod data_dir;
 mod disk;
 mod engine;
 mod error;
 mod garbage;
 mod generation;
-pub mod keys;
+pub(crate) mod keys;
 mod loading;
 mod options;
 mod read;
@@ -30,13 +30,15 @@ mod small_files;
 mod tests;
 pub(crate) mod workers;
 
-pub use batch::{Batch, MetaRows};
+pub use batch::Batch;
+pub(crate) use batch::MetaRows;
 pub(crate) use cached::{check_may_wait, if_cached};
 pub use columns::Column;
 pub(crate) use copies::damaged::{DamagedStore, Hole, Unreadable};
-pub use copies::live_copy::{HeldFiles, Hold, IncompleteState};
+pub(crate) use copies::live_copy::{HeldFiles, Hold, IncompleteState};
+pub use data_dir::open_data_dir;
 pub(crate) use data_dir::remove_dir;
-pub use data_dir::{DataDir, NewDataDir, look_into, open_data_dir};
+pub(crate) use data_dir::{DataDir, NewDataDir, look_into};
 pub(crate) use disk::failure::{DiskFailure, FailureKind};
 pub(crate) use disk::{
     DiskBudget, DiskReservation, DiskUse, MIN_FREE_BYTES, ROOMY_BYTES, SpaceReserve, free_bytes,
@@ -44,7 +46,8 @@ pub(crate) use disk::{
 };
 pub use engine::Engine;
 pub(crate) use engine::NextState;
-pub use error::{OpenError, StorageError};
+pub(crate) use error::OpenError;
+pub use error::StorageError;
 pub(crate) use garbage::Collection;
 pub(crate) use generation::Generation;
 pub(crate) use generation::flush_gate::FlushGate;
@@ -54,8 +57,8 @@ pub(crate) use loading::sorter::{RowHead, Sorted, Sorter};
 pub(crate) use loading::write_behind::WriteBehind;
 pub use options::Settings;
 pub(crate) use read::{Bounds, Columns, Lookup, Rows, Snapshot, Value, decode_meta};
-pub use rewrite::{RewriteError, RewriteScope};
-pub use sizes::EngineStats;
+pub(crate) use rewrite::{RewriteError, RewriteScope};
+pub(crate) use sizes::EngineStats;
 #[cfg(test)]
 pub(crate) use {
     generation::damage::DamageMark,

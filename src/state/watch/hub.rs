@@ -22,7 +22,7 @@ use crate::state::mvcc::RevisionEvents;
 
 /// The limits of the hub's memory.
 #[derive(Debug, Clone)]
-pub struct HubSettings {
+pub(crate) struct HubSettings {
     /// Limit on the number of responses in one stream's queue.
     pub queue_responses: usize,
     /// Limit on the total size of the responses in one stream's queue.
@@ -84,7 +84,6 @@ impl Hub {
     }
 
     /// Runs one catch-up turn. Returns false if no watcher was queued.
-    #[doc(hidden)]
     pub fn catch_up(&self, scheduler: &mut CatchUpScheduler) -> bool {
         let state = self.shared.state.lock();
         self.shared.release_unneeded(&state);

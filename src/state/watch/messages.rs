@@ -12,7 +12,7 @@ use super::batch::EVENT_OVERHEAD_BYTES;
 use crate::state::mvcc::EventKind;
 
 /// Decides whether a user may watch the given key and range end. The error is sent to the client.
-pub type MayWatch<'a> = dyn Fn(Option<&str>, &[u8], &[u8]) -> Result<(), Arc<str>> + 'a;
+pub(crate) type MayWatch<'a> = dyn Fn(Option<&str>, &[u8], &[u8]) -> Result<(), Arc<str>> + 'a;
 
 /// Kinds of events a watcher does not want (WAT-27).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub enum CreateError {
 
 /// The watch id of responses that belong to no watcher: a refused creation,
 /// or progress of the whole stream.
-pub const NO_WATCHER: i64 = -1;
+pub(crate) const NO_WATCHER: i64 = -1;
 
 /// One response of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -34,8 +34,6 @@ mod past;
 mod queue;
 mod ranges;
 mod recent;
-#[path = "../../released/watch.rs"]
-mod released;
 mod ring;
 mod shared;
 mod source;
@@ -50,13 +48,11 @@ mod watcher;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use catch_up::CatchUpScheduler;
-pub use hub::{Hub, HubSettings};
-pub use messages::{
-    Body, CreateError, CreateRequest, Filters, MayWatch, NO_WATCHER, Response, StreamEnd,
-};
-pub use released::History;
+pub use hub::Hub;
+pub(crate) use hub::HubSettings;
+pub use messages::{Body, CreateRequest};
+pub(crate) use messages::{Filters, NO_WATCHER, Response, StreamEnd};
 pub use stream::{Responses, StreamHandle};
 pub(crate) use unread::UnreadEvents;
 pub(crate) use waiting::FLOOD_PAUSE;

@@ -76,7 +76,7 @@ impl StreamHandle {
 
     /// Tells the published revision to the synced watchers with `progress_notify` that do not know
     /// it yet. The round continues whenever the queue has room. Returns how many it has to visit.
-    pub(crate) fn send_new_progress(&self) -> usize {
+    pub fn send_new_progress(&self) -> usize {
         let watchers = self.update(|state, _| {
             if state.has_new_progress(self.stream) {
                 state.begin_round(self.stream, Round::Eager);

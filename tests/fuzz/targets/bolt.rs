@@ -9,7 +9,7 @@ use std::io::Write as _;
 use std::ops::Range;
 
 use rustix::fs::{MemfdFlags, memfd_create};
-use stele::formats::bolt::{BoltReader, BoltWriter, Error, Layout};
+use stele::internals::bolt::{BoltReader, BoltWriter, Error, Layout};
 
 use super::{SEPARATOR, Target, parts};
 

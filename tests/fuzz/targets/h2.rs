@@ -3,7 +3,7 @@
 //! The session must write valid frames, none of them after the end of its stream, and must close
 //! every call. The HPACK decoder must agree with `loona_hpack`.
 
-use stele::net::h2::{Head, HeaderDecoder, Limits};
+use stele::internals::h2::{End, Head, HeaderDecoder, Limits};
 
 use super::client::Client;
 use super::frames::{self, END_HEADERS, END_STREAM, HEADERS};
@@ -62,7 +62,7 @@ fn check(input: &[u8]) -> bool {
 
     compare_decoders(&blocks);
     let seen = client.service.0.lock();
-    assert_eq!(seen.panics, 0);
+    assert!(!seen.ends.contains(&End::Panicked));
     assert_eq!(seen.opened, seen.ends.len(), "a call was not closed");
     client.violation.is_none() && seen.opened > 0
 }

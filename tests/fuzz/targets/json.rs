@@ -18,7 +18,7 @@ pub(super) const TARGET: Target = Target { seeds, check };
 
 static REQUESTS: LazyLock<BTreeMap<Vec<u8>, MessageDescriptor>> = LazyLock::new(|| {
     let mut requests = BTreeMap::new();
-    for service in stele::proto::POOL.services() {
+    for service in stele::internals::proto::POOL.services() {
         for method in service.methods() {
             requests.insert(method.input().full_name().into(), method.input());
         }

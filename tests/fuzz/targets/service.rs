@@ -11,7 +11,7 @@ use std::task::Context;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use stele::net::h2::{End, Head, STALL_LIMIT, Service, Stream};
+use stele::internals::h2::{End, Head, STALL_LIMIT, Service, Stream};
 
 pub(crate) use shared::Seen;
 use shared::TestCall;
@@ -58,10 +58,6 @@ impl Service for TestService {
 
     fn close(&mut self, _: TestCall, end: End) {
         self.0.lock().ends.push(end);
-    }
-
-    fn report_panic(&mut self, _: &mut TestCall) {
-        self.0.lock().panics += 1;
     }
 
     fn report_limit(&mut self, _: &'static str) {}

@@ -10,8 +10,8 @@ use std::fs;
 use std::path::Path;
 
 use prost::encoding::{bytes, uint32, uint64};
-use stele::formats::wal::{Entry, LogContents, Wal, WalError, WalReader, WalSettings};
-use stele::internals::{open_wal_strictly, salvage_entries};
+use stele::internals::salvage_entries;
+use stele::internals::wal::{Entry, LogContents, Losses, Wal, WalError, WalReader, WalSettings};
 
 use super::{SEPARATOR, Target, part, parts};
 
@@ -55,7 +55,7 @@ fn check(input: &[u8]) -> bool {
         assert!(entries.is_sorted_by(|previous, next| previous.index < next.index));
     }
     let settings = WalSettings::on_disk(dir);
-    match Wal::open(&settings, MEMBER_ID, applied, 2) {
+    match Wal::open(&settings, MEMBER_ID, applied, 2, Losses::Accepted) {
         Ok(Some(log)) => {
             check_recovered(log, &settings, applied);
             true
@@ -77,7 +77,7 @@ fn check_recovered(log: Wal, settings: &WalSettings, applied: u64) {
     let hard_state = log.hard_state();
     drop(log);
 
-    let again = open_wal_strictly(settings, MEMBER_ID, applied, 2)
+    let again = Wal::open(settings, MEMBER_ID, applied, 2, Losses::Refused)
         .unwrap()
         .unwrap();
     assert_eq!(read_all(&again), entries);
@@ -95,7 +95,7 @@ fn check_recovered(log: Wal, settings: &WalSettings, applied: u64) {
 }
 
 fn read_all(log: &Wal) -> Vec<Entry> {
-    let indexes = log.base_id().index + 1..log.last_index() + 1;
+    let indexes = log.base().index + 1..log.last_index() + 1;
     let entries = log.read(indexes.start, indexes.end, u64::MAX).unwrap();
     assert!(entries.iter().map(|entry| entry.index).eq(indexes));
     assert!(

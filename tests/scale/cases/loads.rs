@@ -7,12 +7,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use prost::Message;
+use stele::internals::proto::etcdserverpb::WatchResponse;
 use stele::proto::client::etcdserverpb::compare::TargetUnion;
 use stele::proto::client::etcdserverpb::watch_request::RequestUnion;
 use stele::proto::client::etcdserverpb::{
     CompactionRequest, PutRequest, ResponseHeader, TxnRequest, WatchRequest,
 };
-use stele::proto::etcdserverpb::WatchResponse;
 use tokio::task::spawn_blocking;
 
 use super::watches::prev_kv_request;

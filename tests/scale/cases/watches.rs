@@ -14,7 +14,7 @@ use stele::proto::client::etcdserverpb::{
 use stele::proto::client::mvccpb::Event;
 use stele::proto::client::mvccpb::event::EventType;
 // The server's type leaves the events encoded. Decoding millions of them would take minutes.
-use stele::proto::etcdserverpb::WatchResponse;
+use stele::internals::proto::etcdserverpb::WatchResponse;
 use tonic::client::Grpc;
 use tonic::{Request, Streaming};
 use tonic_prost::ProstCodec;

@@ -4,11 +4,11 @@
 //! end of its stream is a failure.
 
 use anyhow::{Context as _, Result, ensure};
+use stele::internals::storage::keys::prefix_end;
 use stele::proto::client::etcdserverpb::watch_client::WatchClient;
 use stele::proto::client::etcdserverpb::watch_request::RequestUnion;
 use stele::proto::client::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use stele::proto::client::mvccpb::Event;
-use stele::state::storage::keys::prefix_end;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;

@@ -5,7 +5,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use stele::state::storage::{StorageError, WrongData};
+use stele::internals::storage::{StorageError, WrongData};
 
 use super::planted::{KEY, ask, put};
 use super::{Call, PATIENCE, SEEDS, flush, hand_over, idle, led_with, life};

@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::future::{pending, ready};
 use std::rc::Rc;
 
-use stele::api::rpc::renew_as_leader;
-use stele::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
-use stele::state::machine::command::{LeaseCheckpoint, LeaseCheckpoints, Request};
+use stele::internals::machine::command::{LeaseCheckpoint, LeaseCheckpoints, Request};
+use stele::internals::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
+use stele::internals::rpc::renew_as_leader;
 
 use super::{Call, SEEDS, hand_over, idle, led, life};
 use crate::clock::SECOND;

@@ -11,10 +11,14 @@ mod wipes;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use stele::cluster::consensus::ProposeError;
-use stele::proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
-use stele::state::auth::AuthInfo;
-use stele::state::machine::command::{AuthChange, MemberChange, MemberChangeKind, Origin, Request};
+use stele::internals::auth::AuthInfo;
+use stele::internals::consensus::ProposeError;
+use stele::internals::machine::command::{
+    AuthChange, MemberChange, MemberChangeKind, Origin, Request,
+};
+use stele::internals::proto::etcdserverpb::{
+    PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
+};
 
 use super::accounts::USERS;
 use super::clock::{MILLISECOND, SECOND};
@@ -195,7 +199,7 @@ fn a_stuck_leader_with_a_hung_disk_is_replaced() {
         let lagging_index = life(world, lagging).log.last_index();
         world.crash_host(lagging);
         idle(world, 5);
-        while life(world, leader).log.base().0 <= lagging_index {
+        while life(world, leader).log.base().index <= lagging_index {
             assert_eq!(Call::put(world, leader).wait(world), Some(Ok(())));
             flush(world, leader);
         }
@@ -254,7 +258,7 @@ fn separate(world: &mut World, one: usize, other: usize) {
 /// Lets a member flush its store and trim its log, unless the store is ahead of the log.
 fn flush(world: &mut World, at: usize) {
     let life = life(world, at);
-    let (applied, _) = life.stepped.machine().applied();
+    let applied = life.stepped.machine().last_applied().index;
     life.flushing = Some(applied);
     world.plan(0, Event::Flushed(at, world.hosts[at].lives));
     world.run_until(SECOND / 10, |_| false);

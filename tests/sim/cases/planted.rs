@@ -6,8 +6,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use stele::state::auth::ROOT;
-use stele::state::machine::command::AuthChange;
+use stele::internals::auth::ROOT;
+use stele::internals::machine::command::AuthChange;
 
 use super::{Call, PATIENCE, assert_progress, flush, hand_over, idle, led_with, life, separate};
 use crate::clients::{Client, Op};

@@ -3,7 +3,7 @@
 //! Two of three members acknowledge a write. Then the leader crashes, and the other one starts on
 //! an empty directory. Only the crashed leader still has the write.
 
-use stele::proto::etcdserverpb::LeaseGrantRequest;
+use stele::internals::proto::etcdserverpb::LeaseGrantRequest;
 
 use super::{Call, PATIENCE, SEEDS, led, life};
 use crate::clock::SECOND;

@@ -50,7 +50,7 @@ impl Connection {
         let mut connection = Connection {
             socket,
             input: Vec::new(),
-            output: stele::net::h2::PREFACE.to_vec(),
+            output: stele::internals::h2::PREFACE.to_vec(),
             id: 0,
             is_closed: false,
             transcript: Transcript::default(),

@@ -273,7 +273,7 @@ mod tests {
         reads.sort();
         assert_eq!(
             reads.join(" "),
-            "Capacity Changes Children Conflicts Damage Differences Fields Hash HashKV Health \
+            "Capacity Changes Children Conflicts Differences Fields Hash HashKV Health \
              HotKeys Leader LeaseLeases LeaseTimeToLive Leases ListRules Locks MemberList Observe \
              QuotaList Range RangeStream Search Session SlowCalls Status Usage Versions Watch WriteRateList"
         );

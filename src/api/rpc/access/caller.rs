@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::net::ClientInfo;
 
 #[derive(Debug, Clone)]
-pub struct Call<T> {
+pub(crate) struct Call<T> {
     pub caller: Caller,
     pub message: T,
 }

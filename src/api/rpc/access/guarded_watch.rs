@@ -99,7 +99,7 @@ pub(crate) fn reason(refusal: Refusal) -> Arc<str> {
 
 /// Suspends the watches that these permissions forbid. They are cancelled a few seconds later
 /// unless the permission is restored. Called by the apply thread.
-pub fn end_denied(hub: &Hub, permissions: &Permissions) {
+pub(crate) fn end_denied(hub: &Hub, permissions: &Permissions) {
     hub.review(&|user, key, range_end| may_watch(permissions, user, key, range_end));
 }
 

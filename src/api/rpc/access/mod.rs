@@ -12,10 +12,13 @@ mod guarded_watch;
 mod keys;
 
 pub(super) use audit::{Auditor, response_revision};
-pub use authorizer::{Authorizer, Principal};
+pub use authorizer::Authorizer;
+pub(crate) use authorizer::Principal;
 pub(super) use authorizer::{Right, WriteRefusal};
-pub use caller::{Call, Caller};
-pub use guarded_read::{ReadRefusal, ReadRequest, guarded_read};
-pub use guarded_watch::end_denied;
+pub(crate) use caller::Call;
+pub use caller::Caller;
+pub(crate) use guarded_read::ReadRequest;
+pub use guarded_read::{ReadRefusal, guarded_read};
+pub(crate) use guarded_watch::end_denied;
 pub(super) use guarded_watch::{Watches, cancel_suspended, end_status, reason};
 pub(super) use keys::{contender_range, match_type, visit_keys};

@@ -50,13 +50,8 @@ use injector::Injector;
 pub(crate) use rule::FaultAction;
 use rule::FaultRule;
 use rules::FaultRules;
-pub(crate) use rules::{FaultPlan, PLANNED_DELAY};
-
-#[derive(Debug, Clone, Copy)]
-pub struct FaultSettings {
-    /// Turns random faults on.
-    pub chaos_seed: Option<u64>,
-}
+pub(crate) use rules::FaultSettings;
+pub(crate) use rules::PLANNED_DELAY;
 
 /// The Faults service. The default injects nothing and refuses all its methods.
 #[derive(Clone, Default)]
@@ -65,7 +60,7 @@ pub(crate) struct Faults(Option<Arc<Injector>>);
 impl Faults {
     /// Must be called on the runtime.
     pub(super) fn start(
-        (settings, plan): (FaultSettings, FaultPlan),
+        settings: FaultSettings,
         kv: Arc<KvService>,
         lease: Arc<LeaseService>,
         shutdown: CancellationToken,
@@ -74,7 +69,7 @@ impl Faults {
             chaos_seed = settings.chaos_seed,
             "fault injection is on; use this server only for tests"
         );
-        let rules = FaultRules::new(settings.chaos_seed, plan);
+        let rules = FaultRules::new(settings);
         let injector = Arc::new(Injector::new(rules, kv, lease));
         tasks::spawn(shutdown.run_until_cancelled_owned(injector.clone().run()));
         Faults(Some(injector))

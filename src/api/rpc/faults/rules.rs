@@ -50,9 +50,10 @@ const CHAOS: [(FaultAction, f64, Duration, Refusal); 10] = {
 /// The id of the rule that `--stele-chaos` makes. It cannot be cleared.
 const CHAOS_FLAG_ID: u64 = 0;
 
-/// The settings that `FaultSettings` cannot take, because it is released.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct FaultPlan {
+pub struct FaultSettings {
+    /// Turns random faults on.
+    pub(crate) chaos_seed: Option<u64>,
     pub(crate) chaos_prefix: Bytes,
     pub(crate) places: Vec<FaultPlace>,
     pub(crate) has_journal: bool,
@@ -140,11 +141,12 @@ pub(super) struct DrawnFault {
 }
 
 impl FaultRules {
-    pub(super) fn new(chaos_seed: Option<u64>, plan: FaultPlan) -> FaultRules {
+    pub(super) fn new(settings: FaultSettings) -> FaultRules {
+        let chaos_seed = settings.chaos_seed;
         let mut rules = FaultRules {
             rules: Vec::new(),
             last_id: CHAOS_FLAG_ID,
-            places: plan
+            places: settings
                 .places
                 .into_iter()
                 .map(|place| CountedPlace { place, matched: 0 })
@@ -155,12 +157,12 @@ impl FaultRules {
                 counts: HashMap::new(),
             },
             journal: FaultJournal {
-                is_on: plan.has_journal.into(),
+                is_on: settings.has_journal.into(),
             },
         };
         if chaos_seed.is_some() {
             rules.insert(FaultRule {
-                prefix: plan.chaos_prefix,
+                prefix: settings.chaos_prefix,
                 ..FaultRule::always(FaultAction::Chaos)
             });
         }

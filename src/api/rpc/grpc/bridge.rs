@@ -280,7 +280,7 @@ impl CallIo for Buffers {
         if !self.is_native {
             self.second_copy = memory.duplicate();
         }
-        let held = ResponseMemory::of(memory.clone(), deadline);
+        let held = ResponseMemory::new(memory.clone(), deadline);
         self.memory = Some(memory);
         let head = self.head.get_or_insert_default();
         head.extensions_mut().insert(held);

@@ -27,7 +27,7 @@ use crate::api::rpc::status::{self, Refusal};
 use crate::net::ClientInfo;
 
 /// A call that was admitted. Dropping it cancels its method.
-pub struct ActiveCall {
+pub(crate) struct ActiveCall {
     pub(super) record: CallRecord,
     stage: CallStage,
     reader: MessageReader,

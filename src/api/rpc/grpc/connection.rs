@@ -37,7 +37,7 @@ const DEFAULT_REQUEST_BYTES: usize = 1 << 30;
 /// The measured memory of a watch stream with one watcher. No other idle call takes more.
 const CALL_BYTES: usize = 5 << 10;
 
-pub struct GrpcConnection {
+pub(crate) struct GrpcConnection {
     services: GrpcServices,
     connection: Arc<ClientInfo>,
     batch: ProposalBatch,
@@ -48,7 +48,7 @@ pub struct GrpcConnection {
 
 /// All gRPC services. Cheap to clone.
 #[derive(Clone)]
-pub struct GrpcServices {
+pub(crate) struct GrpcServices {
     pub(in crate::api::rpc) api: Arc<Api>,
     pub(super) decoding: &'static DecodingBudget,
     requests: Arc<RequestBudget>,
@@ -82,7 +82,7 @@ impl GrpcServices {
         }
     }
 
-    pub fn connect(&self, connection: Arc<ClientInfo>) -> GrpcConnection {
+    pub(crate) fn connect(&self, connection: Arc<ClientInfo>) -> GrpcConnection {
         GrpcConnection {
             services: self.clone(),
             connection,
@@ -164,6 +164,7 @@ impl Service for GrpcConnection {
     fn close(&mut self, call: Self::Call, end: End) {
         let code = match end {
             End::Finished => Code::Ok,
+            End::Panicked => Code::Internal,
             End::Deadline => Code::DeadlineExceeded,
             End::Stalled => Code::ResourceExhausted,
             End::Cancelled | End::Disconnected => Code::Cancelled,
@@ -182,12 +183,6 @@ impl Service for GrpcConnection {
     fn end_pass(&mut self) {
         self.batch.flush();
         self.tally.flush();
-    }
-
-    fn report_panic(&mut self, call: &mut Self::Call) {
-        if let Some(call) = call {
-            call.record.finish(Code::Internal, &mut self.tally);
-        }
     }
 
     fn request_budget(&self) -> Option<Arc<RequestBudget>> {

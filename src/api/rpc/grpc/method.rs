@@ -26,7 +26,7 @@ const ONE_STEP_METHODS: [&str; 7] = [
 
 /// A member in quarantine serves these services and methods, and no others. They return nothing of
 /// its keys. Operators need them to see and replace the member, and leases must not end with it.
-const SERVED_IN_QUARANTINE: [&str; 19] = [
+const SERVED_IN_QUARANTINE: [&str; 18] = [
     "etcdserverpb.Cluster",
     "Check",
     "List",
@@ -44,7 +44,6 @@ const SERVED_IN_QUARANTINE: [&str; 19] = [
     "Capacity",
     "Session",
     "Health",
-    "Damage",
     "SlowCalls",
 ];
 

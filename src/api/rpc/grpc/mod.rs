@@ -32,7 +32,7 @@ mod reply;
 mod streaming;
 mod trailers;
 
-pub use connection::{GrpcConnection, GrpcServices};
+pub(crate) use connection::{GrpcConnection, GrpcServices};
 pub(super) use decoding::Decoded;
 pub(super) use message::{RawMessage, encode, prefix};
 pub(super) use method::{Cardinality, Method};

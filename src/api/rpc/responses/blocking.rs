@@ -16,14 +16,14 @@ const BYTES_PER_TASK: usize = 1 << 30;
 
 /// How many long tasks of one kind may run at once: [`max_readers`], but only one per GiB of the
 /// member's memory limit. Every limit on work that needs much memory comes from here.
-pub fn max_turns(memory_bytes: Option<usize>) -> usize {
+pub(crate) fn max_turns(memory_bytes: Option<usize>) -> usize {
     memory_bytes
         .map_or(usize::MAX, |bytes| bytes / BYTES_PER_TASK)
         .clamp(1, max_readers())
 }
 
 /// How many processors long tasks of one kind may use: half of them, but at least one.
-pub fn max_readers() -> usize {
+pub(crate) fn max_readers() -> usize {
     (threads::cores() / 2).max(1)
 }
 

@@ -20,7 +20,7 @@ mod reservation;
 mod waiters;
 mod write_reply;
 
-pub use blocking::{max_readers, max_turns};
+pub(crate) use blocking::max_turns;
 pub(super) use blocking::{run_blocking, run_with_permit, spawn_on, spawn_thread};
 pub(super) use deferred::MAX_VIEW_WAIT;
 pub(super) use fields::{field_bytes, put_field_head};

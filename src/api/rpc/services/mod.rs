@@ -44,7 +44,7 @@ pub(super) use local_undo::LocalUndo;
 pub(super) use maintenance::MaintenanceService;
 pub(super) use maintenance::hashing::Hashing;
 pub(super) use maintenance::snapshot::Snapshots;
-pub use peer_calls::LocalPeerCalls;
+pub(crate) use peer_calls::LocalPeerCalls;
 pub(super) use reflection::ReflectionService;
 pub(super) use space::SpaceService;
 pub(super) use watch::{EventBudgets, WatchService};

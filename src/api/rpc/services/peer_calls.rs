@@ -10,13 +10,13 @@ use super::cluster::ClusterService;
 use super::lease::time::LeaseTimes;
 use super::maintenance::hashing::Hashing;
 use crate::api::rpc::SERVER_VERSION;
-use crate::cluster::peers::{BackgroundCalls, PeerCalls};
+use crate::cluster::peers::PeerCalls;
 use crate::proto::etcdserverpb::{
     HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Member,
 };
 use crate::proto::peer::VersionResponse;
 
-pub struct LocalPeerCalls {
+pub(crate) struct LocalPeerCalls {
     pub(in crate::api::rpc) times: Arc<LeaseTimes>,
     pub(in crate::api::rpc) cluster: Arc<ClusterService>,
     pub(in crate::api::rpc) hashing: Hashing,
@@ -25,19 +25,12 @@ pub struct LocalPeerCalls {
 impl LocalPeerCalls {
     /// Promotes a learner if it has caught up and the quorum is safe. Returns whether it was
     /// promoted. Called by a background task on the leader.
-    pub async fn promote_learner(&self, id: u64) -> bool {
+    pub(crate) async fn promote_learner(&self, id: u64) -> bool {
         let promoted = self.cluster.promote_unasked(id).await;
         if let Err(error) = &promoted {
             tracing::debug!(reason = error.text(), "cannot promote the learner yet");
         }
         promoted.is_ok()
-    }
-}
-
-#[tonic::async_trait]
-impl BackgroundCalls for LocalPeerCalls {
-    async fn hash_in_background(&self, revision: i64) -> Result<HashKvResponse> {
-        self.hashing.hash_in_background(revision).await
     }
 }
 
@@ -68,6 +61,10 @@ impl PeerCalls for LocalPeerCalls {
 
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse> {
         self.hashing.hash_kv(revision).await
+    }
+
+    async fn hash_in_background(&self, revision: i64) -> Result<HashKvResponse> {
+        self.hashing.hash_in_background(revision).await
     }
 
     async fn hash_of_keys(&self, revision: i64) -> Result<HashKvResponse> {

@@ -20,6 +20,7 @@ use tonic::{Code, Response, Result, Status};
 use super::grpc::Cardinality;
 use super::status::Refusal;
 use super::*;
+use crate::api::rpc::access::Call;
 use crate::cluster::consensus::{self, Links, NoSnapshots};
 use crate::cluster::peers::{PeerTransport, transport};
 use crate::logging::{AuditClass, AuditSettings, Rotation};
@@ -138,19 +139,11 @@ impl Fixture {
             PeerTransport::new(transport, inbox, Box::new(NoSnapshots), Handle::current());
         let peers = transport.peers();
         let settings = consensus::ConsensusSettings {
-            raft_dir: dir.path().join("raft"),
-            member_id: 1,
             heartbeat: ELECTION_TIMEOUT / 10,
             election_timeout: ELECTION_TIMEOUT,
             max_request_bytes: 1 << 20,
-            slow_apply: Duration::from_secs(1),
             unsafe_no_fsync: true,
-            pre_vote: true,
-            initial_election_tick_advance: true,
-            is_forced_new: false,
-            entries_per_flush: consensus::ENTRIES_PER_FLUSH,
-            catch_up_entries: None,
-            decoder: crate::formats::entries::EntryDecoder::default(),
+            ..consensus::tests::fixture::settings(dir.path(), 1)
         };
         let links = Links {
             transport: Box::new(transport),
@@ -166,14 +159,24 @@ impl Fixture {
         let commits = Arc::new(tokio::sync::Mutex::new(()));
         let stall = commits.clone();
         let on_effects = Box::new(move |effects: &crate::state::machine::Effects| {
-            drop(stall.blocking_lock());
+            // The drive thread applies small changes itself, and tokio forbids `blocking_lock` there.
+            while stall.try_lock().is_err() {
+                std::thread::sleep(Duration::from_millis(1));
+            }
             publisher.publish(&effects.events);
             for change in &effects.leases {
                 follower.apply(change, Instant::now());
             }
         });
-        let (consensus, threads) =
-            consensus::start(settings, machine, engine.clone(), events, links, on_effects).unwrap();
+        let (consensus, threads) = consensus::tests::fixture::start(
+            settings,
+            machine,
+            engine.clone(),
+            events,
+            links,
+            on_effects,
+        )
+        .unwrap();
         let shutdown = CancellationToken::new();
         let (services, _) = services(Handles {
             limit: StoreLimit::new(
@@ -195,7 +198,13 @@ impl Fixture {
             peers,
             cluster_id: 100,
             member_id: 1,
+            archive_age: None,
+            stopping: shutdown.clone(),
             settings: RpcSettings {
+                memory_bytes: None,
+                faults: None,
+                has_eager_progress: true,
+                reports_health: false,
                 max_request_bytes: 1 << 20,
                 max_txn_ops: 128,
                 max_inflight_bytes: 1 << 30,

@@ -36,7 +36,7 @@ pub(super) const EMPTY_OPERATION_MISTAKE: &str = "an operation of a transaction 
     answer is 'key not found'; check the spelling of its field, such as request_put, which Node's \
     proto-loader drops without keepCase";
 
-pub fn range(request: &RangeRequest) -> Result<(), Refusal> {
+pub(crate) fn range(request: &RangeRequest) -> Result<(), Refusal> {
     refuse_if(request.key.is_empty(), status::EMPTY_KEY)?;
     let is_known = SortOrder::try_from(request.sort_order).is_ok()
         && SortTarget::try_from(request.sort_target).is_ok();
@@ -45,7 +45,7 @@ pub fn range(request: &RangeRequest) -> Result<(), Refusal> {
 
 /// A stream is sent in key order, so sorting and filtering are refused (RST-3). As in etcd, the
 /// sort order NONE is accepted with any sort target (RST-4).
-pub fn range_stream(request: &RangeRequest) -> Result<(), Refusal> {
+pub(crate) fn range_stream(request: &RangeRequest) -> Result<(), Refusal> {
     range(request)?;
     match (request.sort_order(), request.sort_target()) {
         (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key) => {}
@@ -54,20 +54,20 @@ pub fn range_stream(request: &RangeRequest) -> Result<(), Refusal> {
     refuse_if(request.has_filters(), status::STREAM_FILTERS)
 }
 
-pub fn put(put: &PutRequest) -> Result<(), Refusal> {
+pub(crate) fn put(put: &PutRequest) -> Result<(), Refusal> {
     refuse_if(put.key.is_empty(), status::EMPTY_KEY)?;
     let has_value = !put.value.is_empty();
     refuse_if(put.ignore_value && has_value, status::VALUE_PROVIDED)?;
     refuse_if(put.ignore_lease && put.lease != 0, status::LEASE_PROVIDED)
 }
 
-pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Refusal> {
+pub(crate) fn delete_range(request: &DeleteRangeRequest) -> Result<(), Refusal> {
     refuse_if(request.key.is_empty(), status::EMPTY_KEY)
 }
 
 /// Checks sizes, compares and operations at every depth, then looks for
 /// duplicate keys in each branch (TXN-27).
-pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
+pub(crate) fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     txn_shape(request, max_ops, 1)?;
     for branch in [&request.success, &request.failure] {
         // A single plain operation, the usual case, has no duplicates.

@@ -41,7 +41,7 @@ pub enum ConsoleMode {
 
 /// The state of the console's routes. Cheap to clone.
 #[derive(Clone)]
-pub struct Console {
+pub(crate) struct Console {
     pub mode: ConsoleMode,
     /// Translates the page's JSON calls to gRPC, even if the gateway at `/v3/` is disabled.
     pub gateway: Gateway,

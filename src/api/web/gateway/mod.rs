@@ -48,7 +48,7 @@ const TEXT_OVERHEAD_BYTES: usize = 1 << 20;
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct Gateway {
+pub(crate) struct Gateway {
     channel: GrpcChannel,
     /// The size limit of one request in JSON.
     max_text_bytes: usize,
@@ -62,7 +62,7 @@ pub struct Gateway {
 
 impl Gateway {
     /// `max_request_bytes` is the limit that the services enforce on encoded requests.
-    pub fn new(channel: GrpcChannel, max_request_bytes: usize) -> Gateway {
+    pub(crate) fn new(channel: GrpcChannel, max_request_bytes: usize) -> Gateway {
         Gateway {
             channel,
             // JSON is larger than protobuf: base64 adds a third, and field names add more.
@@ -77,7 +77,7 @@ impl Gateway {
 
     /// Parses up to `turns` long requests at once, instead of one.
     #[must_use]
-    pub fn with_turns(mut self, turns: usize) -> Gateway {
+    pub(crate) fn with_turns(mut self, turns: usize) -> Gateway {
         self.parsing_permits = Arc::new(Semaphore::new(turns));
         self
     }

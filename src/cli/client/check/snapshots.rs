@@ -17,8 +17,7 @@ use crate::cli::client::member::FoundMember;
 use crate::cli::client::save::SnapshotDownload;
 use crate::cli::print::rounded_bytes;
 use crate::formats::snapshot::{
-    Comparison, DifferingItem, MemberSource, SnapshotFile, compare_members, parse_version,
-    usable_bytes,
+    self, Comparison, DifferingItem, MemberSource, SnapshotFile, parse_version, usable_bytes,
 };
 use crate::limits::tasks;
 
@@ -131,7 +130,7 @@ async fn compare_once(
     let (files, sources): (Vec<_>, Vec<_>) = try_join_all(downloads).await?.into_iter().unzip();
 
     // Compare on another thread, so that this slow step does not delay the keep-alive pings.
-    let comparing = tasks::spawn_blocking(move || compare_members(&files, &sources));
+    let comparing = tasks::spawn_blocking(move || snapshot::compare(&files, &sources));
     let comparison = comparing.await.map_err(CallError::other)?;
     Ok(comparison.map_err(CallError::other)?)
 }

@@ -35,7 +35,7 @@ pub(super) fn open(
     is_installed: bool,
 ) -> Result<Wal, ConsensusStartError> {
     let old_files = OldFiles::find(&*settings.dir)?;
-    let found = Wal::open_checked(settings, owner.member_id, applied.index, history, losses)?;
+    let found = Wal::open(settings, owner.member_id, applied.index, history, losses)?;
     let log = match found {
         Some(log) => log,
         None => match old_files.convert(settings, owner, applied.index)? {
@@ -80,7 +80,7 @@ fn create(
         ..adding_founder(founder)
     };
     let entries: Vec<Entry> = (1..).zip(founders).map(adding).collect();
-    Wal::create_after(settings, owner, LogId::default(), &hard_state, &entries)
+    Wal::create(settings, owner, LogId::default(), &hard_state, &entries)
 }
 
 /// Empties a log that lacks the last applied entry.
@@ -114,7 +114,7 @@ pub(super) fn recovered(log: &Wal, applied_index: u64) -> Recovered {
     hard_state.commit = hard_state.commit.max(applied_index);
     Recovered {
         hard_state,
-        truncated: log.base_id().into(),
+        truncated: log.base(),
         last_index: log.last_index(),
     }
 }

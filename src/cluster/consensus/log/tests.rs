@@ -42,7 +42,7 @@ fn open_at(dir: &TempDir, applied: impl Into<LogId>) -> Result<Wal, ConsensusSta
 fn ten_entries() -> (TempDir, Wal) {
     let dir = tempfile::tempdir().unwrap();
     let log = open_at(&dir, FIRST_ENTRY).unwrap();
-    log.write(None, &entries(2..11, 2), Some(state(3, 9, 4)))
+    log.persist(None, &entries(2..11, 2), Some(state(3, 9, 4)))
         .unwrap();
     (dir, log)
 }
@@ -57,7 +57,7 @@ fn the_log_restarts_only_if_it_lacks_the_last_applied_entry() {
         let (dir, _) = ten_entries();
         let expected = Recovered {
             hard_state,
-            truncated: applied,
+            truncated: applied.into(),
             last_index,
         };
         for _ in 0..2 {

@@ -25,7 +25,7 @@ thread_local! {
 }
 
 /// Collects proposals and read barriers for one [`Consensus`].
-pub struct ProposalBatch {
+pub(crate) struct ProposalBatch {
     consensus: Consensus,
     /// Moved into the thread-local `CURRENT` during [`ProposalBatch::collect`].
     collected: Option<Box<Collected>>,
@@ -48,7 +48,7 @@ pub(super) struct Callers {
 }
 
 impl ProposalBatch {
-    pub fn new(consensus: Consensus) -> ProposalBatch {
+    pub(crate) fn new(consensus: Consensus) -> ProposalBatch {
         ProposalBatch {
             consensus,
             collected: None,
@@ -58,7 +58,7 @@ impl ProposalBatch {
     /// Runs `poll`, which must poll one call and must not use another [`Consensus`]. Returns the
     /// call's earliest timeout, if any. The call must be polled again at that time.
     #[must_use]
-    pub fn collect(&mut self, now: Instant, poll: impl FnOnce()) -> Option<Instant> {
+    pub(crate) fn collect(&mut self, now: Instant, poll: impl FnOnce()) -> Option<Instant> {
         self.run(now, false, poll)
     }
 
@@ -88,7 +88,7 @@ impl ProposalBatch {
     }
 
     /// Hands the collected callers to consensus. Must be called before the task sleeps.
-    pub fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         if let Some(collected) = &mut self.collected {
             self.consensus.enqueue(&mut collected.callers);
         }
@@ -106,7 +106,7 @@ impl Drop for TakeBack<'_> {
 
 /// Like Tokio's `timeout_at`, but registers no timer inside a [`ProposalBatch`]. Returns `None` on
 /// a timeout.
-pub fn timeout_at<F: Future>(
+pub(crate) fn timeout_at<F: Future>(
     deadline: Instant,
     mut work: Pin<&mut F>,
 ) -> impl Future<Output = Option<F::Output>> {

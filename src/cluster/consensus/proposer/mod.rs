@@ -40,7 +40,7 @@ use crate::state::machine::Published;
 use crate::state::machine::command::{Body, CommandError, Origin, Reply, Request};
 use crate::state::machine::reply::CommandReport;
 use batch::Callers;
-pub use batch::{ProposalBatch, timeout_at};
+pub(crate) use batch::{ProposalBatch, timeout_at};
 use permits::{PERMITS, Permits};
 
 /// Limit on readers that wait for a read index. The limits on client connections are normally

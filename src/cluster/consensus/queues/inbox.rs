@@ -193,7 +193,7 @@ impl PeerInbox {
     }
 
     /// Reports that a peer's connections have closed and that its port refuses new ones.
-    pub(crate) fn gone(&self, id: u64) {
+    pub fn gone(&self, id: u64) {
         // Losing this report is harmless: the election then waits for its timeout.
         let _ = self.send(DriveEvent::Gone(id));
     }

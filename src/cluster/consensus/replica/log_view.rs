@@ -13,7 +13,7 @@ use crate::cluster::consensus::snapshot::SnapshotSource;
 use crate::state::log_id::LogId;
 
 /// Reads persisted entries.
-pub trait StoredLog {
+pub(crate) trait StoredLog {
     /// Reads the entries `[low, high)`. Stops early at `max_bytes`, but returns at least one entry.
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, raft::Error>;
 
@@ -22,10 +22,10 @@ pub trait StoredLog {
 
 /// The log's state at startup.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub struct Recovered {
+pub(crate) struct Recovered {
     pub hard_state: HardState,
     /// The index and term of the entry just before the log's first entry.
-    pub truncated: (u64, u64),
+    pub truncated: LogId,
     pub last_index: u64,
 }
 
@@ -66,7 +66,7 @@ impl<L: StoredLog> LogView<L> {
             start: RaftState::new(recovered.hard_state, conf.clone()),
             applied_index,
             conf,
-            truncated: recovered.truncated.into(),
+            truncated: recovered.truncated,
             last_index: recovered.last_index,
             recent: VecDeque::new(),
             snapshot_requests: RefCell::default(),

@@ -15,14 +15,14 @@ pub(super) struct Farewell {
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Records the member list that the machine has after applying the change at `index`.
-    pub fn conf_applied(&mut self, index: u64, conf: Conf) {
+    pub(crate) fn conf_applied(&mut self, index: u64, conf: Conf) {
         self.applying.decide(index, conf);
         self.apply_confs();
     }
 
     /// Starts a leadership transfer, which ends within an election timeout. Returns false unless
     /// this member leads and `to` is another voter.
-    pub fn transfer_leadership(&mut self, to: u64) -> bool {
+    pub(crate) fn transfer_leadership(&mut self, to: u64) -> bool {
         let is_voter = self.node.raft.prs().conf().voters().contains(to);
         if !self.is_leader() || !is_voter || to == self.id {
             return false;
@@ -32,19 +32,19 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// If this member leads, starts a transfer to the best of its successors.
-    pub fn step_aside(&mut self) {
+    pub(crate) fn step_aside(&mut self) {
         if let Some(&to) = self.successors().first() {
             self.transfer_leadership(to);
         }
     }
 
     /// Whether there is no other member.
-    pub fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         self.is_sole_voter() && self.node.raft.prs().iter().count() == 1
     }
 
     /// Whether there is no other voter. There may be learners.
-    pub fn is_sole_voter(&self) -> bool {
+    pub(crate) fn is_sole_voter(&self) -> bool {
         let voters = self.node.raft.prs().conf().voters();
         voters.contains(self.id) && voters.ids().len() == 1
     }

@@ -101,21 +101,21 @@ use held::HeldMessages;
 pub(super) use log_loss::LogLoss;
 use log_loss::StartedPeers;
 pub(super) use log_view::LogView;
-pub use log_view::{Recovered, StoredLog};
+pub(crate) use log_view::{Recovered, StoredLog};
 use members::Farewell;
 pub use members::conf_state;
-pub use output::{ApplyWork, ReadyOutput, Role};
+pub(crate) use output::{ApplyWork, ReadyOutput, Role};
 use proposals::Proposals;
-pub use proposals::{Cancellable, Proposal};
+pub(crate) use proposals::{Cancellable, Proposal};
 use reads::{ForwardedReads, ReadRounds};
 use resigning::Resigning;
 pub(crate) use serving_state::ServingState;
 use serving_state::{Contact, LogLag, StuckTimer};
-pub use writes::LogWrite;
+pub(crate) use writes::LogWrite;
 use writes::Writes;
 
 /// The input of [`Replica::new`].
-pub struct ReplicaStart<L> {
+pub(crate) struct ReplicaStart<L> {
     pub config: raft::Config,
     pub log: L,
     pub recovered: Recovered,
@@ -145,7 +145,7 @@ pub struct Progress {
 /// One member's raft node, and the rules described in the [module documentation](self).
 ///
 /// Invariant: `trimmed <= applied <= sent to the machine <= committed <= last`.
-pub struct Replica<L: StoredLog, W, R> {
+pub(crate) struct Replica<L: StoredLog, W, R> {
     node: RawNode<LogView<L>>,
     id: u64,
     election_ticks: u64,
@@ -190,7 +190,7 @@ pub struct Replica<L: StoredLog, W, R> {
 }
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
-    pub fn new(start: ReplicaStart<L>) -> Result<Replica<L, W, R>, raft::Error> {
+    pub(crate) fn new(start: ReplicaStart<L>) -> Result<Replica<L, W, R>, raft::Error> {
         let ReplicaStart { config, conf, .. } = start;
         let id = config.id;
         let writes = Writes::new(&start.recovered.hard_state);
@@ -251,7 +251,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Starts an election at once if this is the only voter. Call this before any other method.
-    pub fn campaign_if_alone(&mut self) -> Result<(), raft::Error> {
+    pub(crate) fn campaign_if_alone(&mut self) -> Result<(), raft::Error> {
         if self.is_sole_voter() {
             self.node.campaign()?;
         }
@@ -263,17 +263,13 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.max_append_backlog_bytes = self.max_append_backlog_bytes.min(bytes);
     }
 
-    pub fn propose(&mut self, proposal: Proposal<W>) {
-        self.propose_with(proposal, Ticket::default());
-    }
-
-    /// Like [`Replica::propose`], for a caller that may withdraw the command.
-    pub(super) fn propose_with(&mut self, proposal: Proposal<W>, ticket: Ticket) {
+    /// With `ticket`, the caller may withdraw the command.
+    pub(super) fn propose(&mut self, proposal: Proposal<W>, ticket: Ticket) {
         self.proposals.add(proposal, ticket);
     }
 
     /// Queues linearizable reads for the next read index request.
-    pub fn read(&mut self, readers: Vec<R>) {
+    pub(crate) fn read(&mut self, readers: Vec<R>) {
         self.reads.add(readers);
     }
 
@@ -288,7 +284,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Records that the machine has applied all entries up to `index`.
-    pub fn applied(&mut self, index: u64) {
+    pub(crate) fn applied(&mut self, index: u64) {
         let log = &self.node.raft.raft_log;
         let mut limit = log.committed.min(log.persisted);
         if let Some(conf_index) = self.applying.first_pending_conf() {
@@ -328,7 +324,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// Advances the clock by one tick, and tells raft the applied index. Returns true once per
     /// retry interval while readers are still waiting for a read index.
-    pub fn tick(&mut self, applied: u64) -> bool {
+    pub(crate) fn tick(&mut self, applied: u64) -> bool {
         self.tick += 1;
         self.applied(applied);
         self.proposals.drop_abandoned(self.led_term());
@@ -354,21 +350,21 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         is_read_slow
     }
 
-    pub fn is_leader(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
-    pub fn role(&self) -> Role {
+    pub(crate) fn role(&self) -> Role {
         self.last_role
     }
 
     /// Whether proposals or readers wait for a reply.
-    pub fn has_waiters(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         self.proposals.has_waiters() || !self.reads.is_empty()
     }
 
     /// Whether all writes are durable.
-    pub fn is_persisted(&self) -> bool {
+    pub(crate) fn is_persisted(&self) -> bool {
         self.writes.are_all_persisted()
     }
 
@@ -398,7 +394,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// A member's progress. `None` on a follower, and for an unknown id.
-    pub fn progress(&self, member_id: u64) -> Option<Progress> {
+    pub(crate) fn progress(&self, member_id: u64) -> Option<Progress> {
         let progress = self.node.raft.prs().get(member_id)?;
         self.is_leader().then(|| Progress {
             matched: progress.matched,
@@ -408,7 +404,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// The number of peers to which this member sends heartbeats.
-    pub fn followers(&self) -> usize {
+    pub(crate) fn followers(&self) -> usize {
         if self.is_leader() {
             self.node.raft.prs().iter().count() - 1
         } else {
@@ -418,7 +414,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// Whether this member has recently heard from a majority (as a leader) or from its leader (as
     /// a follower). True while there is no leader.
-    pub fn is_in_contact(&self, within_ticks: u64) -> bool {
+    pub(crate) fn is_in_contact(&self, within_ticks: u64) -> bool {
         let raft = &self.node.raft;
         if raft.leader_id == 0 {
             return true;

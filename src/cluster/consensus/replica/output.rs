@@ -9,13 +9,11 @@ use super::{Cancellable, Replica, StoredLog, is_conf_change};
 use crate::state::log_id::LogId;
 
 /// The work that follows from one `Ready`.
-pub struct ReadyOutput<W, R> {
+pub(crate) struct ReadyOutput<W, R> {
     /// To be sent at once.
     pub messages: Vec<Message>,
     pub write: Option<LogWrite>,
     pub apply: ApplyWork<W, R>,
-    /// Always empty: a read is repeated under the next leader.
-    pub failed_reads: Vec<R>,
     /// Callers whose proposals require this member to lead a specific term, which it does not.
     pub deposed: Vec<W>,
     /// The new leader, role and term, if any of them has changed.
@@ -34,7 +32,6 @@ impl<W, R> ReadyOutput<W, R> {
                 entries: Vec::new(),
                 reads: Vec::new(),
             },
-            failed_reads: Vec::new(),
             deposed: Vec::new(),
             role: None,
             committed: None,
@@ -43,7 +40,7 @@ impl<W, R> ReadyOutput<W, R> {
 }
 
 /// Work for the machine. The fields are processed in declaration order.
-pub struct ApplyWork<W, R> {
+pub(crate) struct ApplyWork<W, R> {
     pub snapshot: Option<Snapshot>,
     /// Committed entries. An entry that was proposed on this member comes with its waiting caller.
     pub entries: Vec<(Entry, Option<W>)>,
@@ -52,18 +49,18 @@ pub struct ApplyWork<W, R> {
 }
 
 impl<W, R> ApplyWork<W, R> {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.snapshot.is_none() && self.entries.is_empty() && self.reads.is_empty()
     }
 
     /// The total size of the commands.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.entries.iter().map(|(entry, _)| entry.data.len()).sum()
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Role {
+pub(crate) struct Role {
     /// The leader's member id, or 0 while no leader is known.
     pub leader: u64,
     pub term: u64,
@@ -73,12 +70,12 @@ pub struct Role {
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// While `is_held` is true, the output contains no committed entries. They stay in the log. If
     /// one of them may be a membership change, this member starts no election.
-    pub fn hold_committed(&mut self, is_held: bool) {
+    pub(crate) fn hold_committed(&mut self, is_held: bool) {
         self.applying.hold(is_held);
     }
 
     /// Returns the next output, if there is one.
-    pub fn take_output(&mut self) -> Option<ReadyOutput<W, R>> {
+    pub(crate) fn take_output(&mut self) -> Option<ReadyOutput<W, R>> {
         let mut output = self.next_output()?;
         let after_write = output
             .write
@@ -118,7 +115,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Whether [`Replica::take_output`] would return something if no entries were held.
-    pub fn has_output(&self) -> bool {
+    pub(crate) fn has_output(&self) -> bool {
         let has_more = || self.node.has_ready() || self.proposals.has_deposed();
         !self.urgent.is_empty() || (!self.writes.is_installing() && has_more())
     }
@@ -151,7 +148,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Records that the log write with this number is durable, along with all earlier writes.
-    pub fn persisted(&mut self, number: u64) {
+    pub(crate) fn persisted(&mut self, number: u64) {
         let was_voting = !self.writes.is_vote_persisted();
         self.writes.finish(number);
         self.backlog.finish(number);
@@ -198,7 +195,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
 
         if !ready.snapshot().is_empty() {
-            write.snapshot = Some(self.begin_install(ready.snapshot()).into());
+            write.snapshot = Some(self.begin_install(ready.snapshot()));
             output.apply.snapshot = Some(ready.snapshot().clone());
         }
         self.node.mut_store().append(&write.entries);

@@ -19,12 +19,12 @@ use crate::cluster::consensus::ticket::Ticket;
 use crate::formats::entries::proposal_id;
 
 /// A caller that waits for a reply.
-pub trait Cancellable {
+pub(crate) trait Cancellable {
     fn has_given_up(&self) -> bool;
 }
 
 /// A command and its caller.
-pub struct Proposal<W> {
+pub(crate) struct Proposal<W> {
     /// Unique among the proposals of all members.
     pub id: u64,
     /// The encoded command, from which [`proposal_id`] reads `id`. Raft does not act on the entry

@@ -14,7 +14,7 @@ const MAX_FORWARD_BYTES: usize = 1 << 20;
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Handles a message from a peer.
-    pub fn step(&mut self, message: Message) {
+    pub(crate) fn step(&mut self, message: Message) {
         let is_from_removed_leader = self.removed_leader == Some(message.from);
         if message.to != self.id || is_from_removed_leader || self.detect_log_loss(&message) {
             return;
@@ -57,7 +57,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Gives raft the queued messages, proposals and reads that it can take now.
-    pub fn feed_raft(&mut self) {
+    pub(crate) fn feed_raft(&mut self) {
         if !self.writes.is_installing() {
             self.release_held();
             self.propose_queued();
@@ -76,7 +76,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Tells raft that the last message to this peer could not be sent.
-    pub fn unreachable(&mut self, id: u64) {
+    pub(crate) fn unreachable(&mut self, id: u64) {
         if id == self.node.raft.leader_id {
             self.contact.is_unconfirmed = true;
         }
@@ -84,7 +84,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Reports whether a snapshot has reached a peer.
-    pub fn snapshot_sent(&mut self, id: u64, ok: bool) {
+    pub(crate) fn snapshot_sent(&mut self, id: u64, ok: bool) {
         let status = if ok {
             SnapshotStatus::Finish
         } else {

@@ -1,15 +1,16 @@
 //! Writes to the raft log, and which of them are durable.
 
+use crate::state::log_id::LogId;
 use raft::Ready;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 
 /// The data that raft needs to persist in one atomic write.
-pub struct LogWrite {
+pub(crate) struct LogWrite {
     /// The number of the `Ready` that produced this write.
     pub number: u64,
     /// The index and term of a snapshot that replaces all earlier entries. The snapshot
     /// must be installed before this write begins.
-    pub snapshot: Option<(u64, u64)>,
+    pub snapshot: Option<LogId>,
     pub entries: Vec<Entry>,
     pub hard_state: Option<HardState>,
     /// Messages to send once this write is durable.
@@ -18,7 +19,7 @@ pub struct LogWrite {
 
 impl LogWrite {
     /// Combines this write and the following one into a single write with the same effect.
-    pub fn merge(mut self, mut next: LogWrite) -> LogWrite {
+    pub(crate) fn merge(mut self, mut next: LogWrite) -> LogWrite {
         if next.snapshot.is_some() {
             self.snapshot = next.snapshot;
             self.entries.clear();

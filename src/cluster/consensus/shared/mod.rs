@@ -27,7 +27,7 @@ use damage::SharedDamage;
 use lease_entries::LeaseEntries;
 use lifecycle::Lifecycle;
 use membership::Membership;
-pub use raft_status::GroupStatus;
+pub(crate) use raft_status::GroupStatus;
 use raft_status::RaftStatus;
 use serving_state::SharedServingState;
 

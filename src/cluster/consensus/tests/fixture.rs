@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 
 use crate::cluster::consensus::*;
 use crate::formats::entries::EntryDecoder;
+use crate::formats::wal::Losses;
 use crate::proto::etcdserverpb::{Member as MemberRow, PutRequest, RangeRequest};
 use crate::proto::mvccpb::KeyValue;
 use crate::state::machine::command::{Origin, Request};
@@ -78,6 +79,36 @@ pub(crate) fn member_of(id: u64) -> MemberRow {
     }
 }
 
+/// Opens the log, and starts the threads as a node does.
+pub(crate) fn start(
+    settings: ConsensusSettings,
+    machine: Machine,
+    engine: Arc<Engine>,
+    events: Events,
+    links: Links,
+    on_effects: Box<dyn FnMut(&Effects) + Send>,
+) -> Result<(Consensus, Threads), ConsensusStartError> {
+    let log = open_log(
+        &settings,
+        &settings.wal(),
+        &machine,
+        &engine,
+        0,
+        Losses::Accepted,
+    )?;
+    let parts = MemberParts {
+        machine,
+        engine,
+        turns: None,
+        log,
+        events,
+        links,
+        on_effects,
+        first_id: rand::random(),
+    };
+    crate::cluster::consensus::start(DriveRuntime::new().unwrap(), &settings, parts)
+}
+
 pub(crate) fn settings(dir: &Path, member_id: u64) -> ConsensusSettings {
     ConsensusSettings {
         raft_dir: dir.join("raft"),
@@ -93,6 +124,8 @@ pub(crate) fn settings(dir: &Path, member_id: u64) -> ConsensusSettings {
         entries_per_flush: ENTRIES_PER_FLUSH,
         catch_up_entries: None,
         decoder: EntryDecoder::default(),
+        applies_before_sync: false,
+        memory_bytes: None,
     }
 }
 

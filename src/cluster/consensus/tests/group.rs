@@ -61,7 +61,8 @@ impl Network {
         engine.checkpoint(&dir).unwrap();
         let description = crate::state::machine::describe(&engine, &dir).unwrap();
         let metadata = message.mut_snapshot().mut_metadata();
-        (metadata.index, metadata.term) = description.applied;
+        metadata.index = description.applied.index;
+        metadata.term = description.applied.term;
         metadata.set_conf_state(replica::conf_state(&description.conf));
         let mut snapshots = self.snapshots.lock();
         message.mut_snapshot().data = snapshots.len().to_be_bytes().to_vec().into();
@@ -507,7 +508,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
     cluster[leader].put("big", &value).await;
     // The leader postpones trimming for a while, because the member may only be slow.
     let deadline = Instant::now() + Duration::from_secs(60);
-    while cluster[leader].threads().log.base_id().index < 16 {
+    while cluster[leader].threads().log.base().index < 16 {
         assert!(Instant::now() < deadline, "never trimmed");
         cluster[leader].put_many("more/", 32, 32).await;
     }

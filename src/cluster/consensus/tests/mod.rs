@@ -17,8 +17,9 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 
 use super::queues::inbox::DriveEvent;
-use super::stepped::{MemberParts, Stepped, open_log};
+use super::stepped::Stepped;
 use super::*;
+use crate::formats::wal::Losses;
 use crate::formats::wal::{Wal, WalError, WalSettings};
 use crate::proto::command::Publish;
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -56,7 +57,7 @@ async fn new_member() -> Member {
 impl Member {
     /// Waits until a flush has trimmed the log up to `index`.
     async fn trimmed(&self, index: u64) {
-        until("a trim", || self.threads().log.base_id().index >= index).await;
+        until("a trim", || self.threads().log.base().index >= index).await;
     }
 
     fn events_seen(&self) -> usize {
@@ -141,8 +142,8 @@ async fn an_entry_of_a_later_release_stops_the_member() {
     // This encodes a header, followed by a field number that this release does not know.
     entry.data = Bytes::from_static(&[0xa2, 0x06, 0x02, 0x08, 0x07, 0xfa, 0x7f, 0x00]);
     let wal = WalSettings::on_disk(&dir.path().join("raft"));
-    let log = Wal::open(&wal, MEMBER, status.applied_index, 0).unwrap();
-    log.unwrap().write(None, &[entry], None).unwrap();
+    let log = Wal::open(&wal, MEMBER, status.applied_index, 0, Losses::Accepted).unwrap();
+    log.unwrap().persist(None, &[entry], None).unwrap();
 
     let member = try_open(&dir, MEMBER).unwrap();
     member.consensus.failed().await;
@@ -361,10 +362,12 @@ impl SteppedFollower {
             ..WalSettings::on_disk(&settings.raft_dir)
         };
         let machine = Machine::open(engine.clone()).unwrap().0;
-        let log = open_log(&settings, &wal, &machine, &engine).unwrap();
+        let log = open_log(&settings, &wal, &machine, &engine, 0, Losses::Accepted).unwrap();
         let (inbox, events) = inbox();
         let parts = MemberParts {
             machine,
+            engine,
+            turns: None,
             log: log.clone(),
             events,
             links,
@@ -417,7 +420,7 @@ fn a_long_log_queue_does_not_hold_up_the_drive_loop() {
     follower.stepped.flushed(applied.index);
     follower.stepped.drive();
     follower.stepped.tick();
-    assert_eq!(follower.log.base_id(), applied);
+    assert_eq!(follower.log.base(), applied);
     assert!(follower.persist());
     assert_eq!(follower.log.last_index(), 399);
 }

@@ -52,23 +52,25 @@ fn small_follower() -> (Assembled, PeerInbox, TempDir) {
         ..WalSettings::on_disk(&settings.raft_dir)
     };
     let machine = Machine::open(engine.clone()).unwrap().0;
-    let log = open_log(&settings, &wal, &machine, &engine).unwrap();
+    let log = open_log(&settings, &wal, &machine, &engine, 0, Losses::Accepted).unwrap();
     let config = settings.raft_config(machine.last_applied().index);
 
     let (inbox, events) = inbox();
     let parts = MemberParts {
         machine,
+        engine,
+        turns: None,
         log,
         events,
         links: Links::none(),
         on_effects: Box::new(|_| {}),
         first_id: 1,
     };
-    let private = PrivateSettings {
+    let settings = ConsensusSettings {
         memory_bytes: Some(MEMORY_BYTES),
-        ..PrivateSettings::default()
+        ..settings
     };
-    let member = assemble(&settings, config, parts, private).unwrap();
+    let member = assemble(&settings, config, parts).unwrap();
     (member, inbox, dir)
 }
 

@@ -15,9 +15,10 @@ use crate::cluster::consensus::queues::channel::{Receiver, Sender, bounded};
 use crate::cluster::consensus::queues::inbox::{DriveEvent, Events};
 use crate::cluster::consensus::replica::raft_logger::raft_logger;
 use crate::cluster::consensus::replica::{LogWrite, MAX_WRITES, Replica, ReplicaStart};
-use crate::cluster::consensus::settings::{ConsensusSettings, PrivateSettings};
+use crate::cluster::consensus::settings::ConsensusSettings;
 use crate::cluster::consensus::shared::SharedState;
 use crate::cluster::consensus::snapshot::{SnapshotInstaller, SnapshotSource};
+use crate::cluster::turns::Turns;
 use crate::formats::wal::{
     LogHistory, Losses, MAX_KEPT_ENTRIES, Metadata, Wal, WalError, WalSettings,
 };
@@ -36,9 +37,12 @@ pub struct Links {
 /// The input of [`assemble`].
 pub struct MemberParts {
     pub machine: Machine,
+    pub engine: Arc<Engine>,
+    pub turns: Option<Turns>,
     pub log: Arc<Wal>,
     pub events: Events,
     pub links: Links,
+    /// The applying thread calls this after each commit, before it sends the replies. It must not block.
     pub on_effects: Box<dyn FnMut(&Effects) + Send>,
     /// The ids of proposals and read requests count up from this value. They must not collide with
     /// the ids that another member uses, or that this member used before a restart.
@@ -60,7 +64,7 @@ pub(in crate::cluster::consensus) struct Assembled {
 
 /// Opens the log that belongs to `machine`, and may refuse one that has lost writes. The log
 /// [keeps](Wal::keep_segments) `kept_segments` from the beginning.
-pub(crate) fn open_log_checked(
+pub fn open_log(
     settings: &ConsensusSettings,
     wal: &WalSettings,
     machine: &Machine,
@@ -106,17 +110,18 @@ pub(in crate::cluster::consensus) fn assemble(
     settings: &ConsensusSettings,
     config: raft::Config,
     parts: MemberParts,
-    private: PrivateSettings,
 ) -> Result<Assembled, ConsensusStartError> {
     let MemberParts {
         mut machine,
+        engine,
+        turns,
         log,
         events,
         links,
         on_effects,
         first_id,
     } = parts;
-    let queue_bytes = private.queue_bytes();
+    let queue_bytes = settings.queue_bytes();
     let applied = machine.last_applied().index;
     let recovered = log::recovered(&log, applied);
     let term = recovered.hard_state.term;
@@ -128,7 +133,7 @@ pub(in crate::cluster::consensus) fn assemble(
         applied,
         &conf,
         queues,
-        private.turns,
+        turns,
     ));
     note_unapplied_entries(&shared, &mut machine, &log, recovered.hard_state.commit)?;
     if machine.published().is_removed(settings.member_id) {
@@ -147,7 +152,9 @@ pub(in crate::cluster::consensus) fn assemble(
         catch_up_entries: settings.catch_up_entries,
     })?;
     replica.limit_append_backlog(queue_bytes);
-    if private.flush_gate.is_some() {
+    let mut flush_gate = Arc::default();
+    if settings.applies_before_sync {
+        flush_gate = engine.flush_gate().clone();
         replica.enable_early_apply();
     }
     shared.serving_state.set(replica.serving_state());
@@ -156,12 +163,7 @@ pub(in crate::cluster::consensus) fn assemble(
     let drive_inbox = events.sender;
     let (log_queue, writes) = bounded(MAX_WRITES);
     let (flusher, flushes) = bounded(1);
-    let log_writer = LogWriter::new(
-        settings,
-        log,
-        private.flush_gate.unwrap_or_default(),
-        shared.clone(),
-    );
+    let log_writer = LogWriter::new(settings, log, flush_gate, shared.clone());
     let applier = Applier::new(
         settings,
         machine,

@@ -158,20 +158,6 @@ impl Drive {
         }
     }
 
-    /// Like [`Drive::run`], for a transport and callbacks of another program. They may use calls
-    /// that Tokio forbids inside a runtime.
-    pub(super) fn run_without_runtime(mut self) {
-        self.may_block = true;
-        self.begin();
-        while self.is_running() {
-            if let Some(deadline) = self.work()
-                && let Ok(event) = self.parts.inbox.events.recv_until(deadline)
-            {
-                self.handle(event);
-            }
-        }
-    }
-
     fn is_running(&self) -> bool {
         !self.parts.shared.lifecycle.has_failed() && !self.is_drained()
     }
@@ -235,7 +221,6 @@ impl Drive {
         !self.parts.inbox.events.is_empty()
     }
 
-    #[cfg(feature = "internals")]
     pub(in crate::cluster::consensus) fn is_installing(&self) -> bool {
         self.snapshot_write.is_some()
     }
@@ -363,7 +348,7 @@ impl Drive {
         let has_any = !proposals.is_empty();
         for proposal in proposals {
             let ticket = proposal.waiter.ticket.clone();
-            self.parts.replica.propose_with(proposal, ticket);
+            self.parts.replica.propose(proposal, ticket);
         }
         has_any
     }

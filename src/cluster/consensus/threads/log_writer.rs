@@ -19,7 +19,6 @@ use crate::cluster::consensus::settings::ConsensusSettings;
 use crate::cluster::consensus::shared::SharedState;
 use crate::formats::wal::Wal;
 use crate::metrics;
-use crate::state::log_id::LogId;
 use crate::state::storage::FlushGate;
 
 /// etcd's threshold for "slow fdatasync" (`warnSyncDuration`).
@@ -123,7 +122,6 @@ impl LogWriter {
             hard_state,
             messages,
         } = write;
-        let snapshot = snapshot.map(LogId::from);
         let began = Instant::now();
         fail_point!("raft_before_save", |_| std::process::abort());
         if snapshot.is_some() || !entries.is_empty() || hard_state.is_some() {

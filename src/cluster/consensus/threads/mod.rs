@@ -28,19 +28,18 @@ use std::thread::JoinHandle;
 use super::error::ConsensusStartError;
 use super::proposer::Consensus;
 use super::queues::channel::Sender;
-use super::queues::inbox::{DriveEvent, Events};
-use super::settings::{ConsensusSettings, PrivateSettings};
+use super::queues::inbox::DriveEvent;
+use super::settings::ConsensusSettings;
 use super::shared::SharedState;
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::wal::Wal;
-use crate::state::machine::{Effects, Machine};
 use crate::state::storage::Engine;
-use assembly::{Assembled, Links, MemberParts, assemble};
+use assembly::{Assembled, MemberParts, assemble};
 use runtime::DriveRuntime;
 use trim::Trimmer;
 
 /// The threads behind [`Consensus`]. Dropping this value stops them.
-pub struct Threads {
+pub(crate) struct Threads {
     drive_inbox: Sender<DriveEvent>,
     pub(super) drive: Option<Thread<()>>,
     pub(super) apply: Option<Thread<u64>>,
@@ -56,34 +55,14 @@ pub(super) type Thread<T> = JoinHandle<Option<T>>;
 
 /// Starts the threads. The transport uses `runtime` too. It returns before the existing log is
 /// applied; proposals and read barriers wait for that.
-///
-/// The applying thread calls `on_effects` after each commit, before it sends the replies. The
-/// callback must not block.
-pub(crate) fn start_on(
-    runtime: Option<DriveRuntime>,
-    log: Arc<Wal>,
-    settings: ConsensusSettings,
-    private: PrivateSettings,
-    machine: Machine,
-    engine: Arc<Engine>,
-    events: Events,
-    links: Links,
-    on_effects: Box<dyn FnMut(&Effects) + Send>,
+pub(crate) fn start(
+    runtime: DriveRuntime,
+    settings: &ConsensusSettings,
+    parts: MemberParts,
 ) -> Result<(Consensus, Threads), ConsensusStartError> {
-    let mut config = settings.raft_config(machine.last_applied().index);
-    config.max_inflight_msgs = private.inflight_messages();
-    let parts = MemberParts {
-        machine,
-        log: log.clone(),
-        events,
-        links,
-        on_effects,
-        // The ids of proposals and read requests start at a random value. An id based on the clock
-        // or the member id could collide, because clocks can go back and member ids can be close
-        // together.
-        first_id: rand::random(),
-    };
-    let assembled = assemble(&settings, config, parts, private)?;
+    let config = settings.raft_config(parts.machine.last_applied().index);
+    let (engine, log) = (parts.engine.clone(), parts.log.clone());
+    let assembled = assemble(settings, config, parts)?;
     let consensus = assembled.consensus.clone();
     let threads = Threads {
         drive_inbox: assembled.drive_inbox.clone(),
@@ -104,7 +83,7 @@ impl Threads {
     fn spawn(
         mut self,
         assembled: Assembled,
-        runtime: Option<DriveRuntime>,
+        runtime: DriveRuntime,
     ) -> Result<Threads, ConsensusStartError> {
         let Assembled {
             drive,
@@ -125,10 +104,7 @@ impl Threads {
         let state = shared.clone();
         let trim = move || trimmer.run(&state);
         let write_log = move || log_writer.run(&writes, &drive_inbox);
-        let drive = || match runtime {
-            Some(runtime) => runtime.run(drive.run()),
-            None => drive.run_without_runtime(),
-        };
+        let drive = || runtime.run(drive.run());
         let callers = tokio::runtime::Handle::try_current().ok();
         self.apply = Some(spawn("stele-apply", &shared, || apply_loop.run(callers))?);
         self.trim = Some(spawn("stele-trim", &shared, trim)?);
@@ -143,7 +119,7 @@ impl Threads {
 
     /// Refuses new proposals, finishes those in flight, flushes the store and joins the
     /// threads.
-    pub fn stop(self) {
+    pub(crate) fn stop(self) {
         drop(self);
     }
 

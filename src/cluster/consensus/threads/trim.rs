@@ -154,6 +154,7 @@ mod tests {
     use crate::cluster::consensus::tests::fixture::open_engine;
     use crate::formats::wal::tests::{OWNER, state};
     use crate::formats::wal::{Entry, WalSettings};
+    use crate::state::log_id::LogId;
 
     #[test]
     fn trimmed_segments_are_deleted_before_the_next_flush() {
@@ -162,7 +163,9 @@ mod tests {
             segment_bytes: 1024,
             ..WalSettings::on_disk(&dir.path().join("wal"))
         };
-        let log = Arc::new(Wal::create(&settings, OWNER, (0, 0), &state(1, 1, 0), &[]).unwrap());
+        let log = Arc::new(
+            Wal::create(&settings, OWNER, LogId::default(), &state(1, 1, 0), &[]).unwrap(),
+        );
         for index in 1..=3 {
             let entry = Entry {
                 index,
@@ -170,7 +173,7 @@ mod tests {
                 data: vec![1; 1024].into(),
                 ..Entry::default()
             };
-            log.write(None, &[entry], None).unwrap();
+            log.persist(None, &[entry], None).unwrap();
         }
         let ((flusher, requests), (drive, events)) = (bounded(2), bounded(1));
         let trimmer = Trimmer {

@@ -60,7 +60,7 @@ impl StateCheckpoint {
             made_at: Instant::now(),
             files: Vec::new(),
             description: Description {
-                applied: LogId::default().into(),
+                applied: LogId::default(),
                 conf: machine::Conf::default(),
             },
             dir: dir.clone(),
@@ -76,7 +76,7 @@ impl StateCheckpoint {
     }
 
     pub(super) fn index(&self) -> u64 {
-        self.description.last_applied().index
+        self.description.applied.index
     }
 
     /// Whether the checkpoint's membership includes `id`.
@@ -96,7 +96,7 @@ impl StateCheckpoint {
         LogId {
             index: metadata.index,
             term: metadata.term,
-        } = self.description.last_applied();
+        } = self.description.applied;
         metadata.set_conf_state(conf_state(&self.description.conf));
         snapshot.data = self.number.to_be_bytes().to_vec().into();
         snapshot

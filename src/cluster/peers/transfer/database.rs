@@ -44,7 +44,7 @@ pub(super) async fn send(
     let capture = move || PeerSnapshot::of(store.changes().map_err(PeerSnapshotError::from)?);
     let snapshot = tasks::spawn_blocking(capture).await??;
     let description = snapshot.description();
-    let (LogId { index, term }, conf) = (description.last_applied(), description.conf);
+    let (LogId { index, term }, conf) = (description.applied, description.conf);
     let has_receiver = conf.voters.contains(&message.to) || conf.learners.contains(&message.to);
     if term > message.term || !has_receiver {
         return Err(SendError::Outdated);
@@ -186,7 +186,7 @@ pub(super) async fn receive(
     blocking(move || {
         let metadata = snapshot.get_metadata();
         let announced = Description {
-            applied: LogId::from(metadata).into(),
+            applied: LogId::from(metadata),
             conf: Conf {
                 voters: metadata.get_conf_state().voters.clone(),
                 learners: metadata.get_conf_state().learners.clone(),

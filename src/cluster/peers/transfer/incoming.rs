@@ -59,7 +59,7 @@ type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 
 /// Receives and installs snapshots. Cheap to clone.
 #[derive(Clone)]
-pub struct IncomingSnapshots {
+pub(crate) struct IncomingSnapshots {
     dir: PathBuf,
     /// The store's threshold for large values. It is needed to convert a database from etcd.
     large_value_bytes: usize,

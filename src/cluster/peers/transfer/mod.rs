@@ -66,8 +66,8 @@ use crate::proto::peer::{SnapshotAccepted, SnapshotPart, SnapshotReply};
 use crate::state::mvcc::Store;
 use crate::state::storage::{Engine, remove_dir};
 
-pub use incoming::IncomingSnapshots;
-pub use outgoing::OutgoingSnapshots;
+pub(crate) use incoming::IncomingSnapshots;
+pub(crate) use outgoing::OutgoingSnapshots;
 
 /// File bytes per message: small enough to buffer a few, large enough to make overhead negligible.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -84,7 +84,7 @@ const STALL_LIMIT: Duration = Duration::from_secs(20);
 const ANSWER_LIMIT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone)]
-pub struct TransferSettings {
+pub(crate) struct TransferSettings {
     /// This directory and `incoming_dir` must be on the same file system as the state, because
     /// transfers use hard links and renames.
     pub outgoing_dir: PathBuf,
@@ -166,7 +166,7 @@ impl SnapshotCalls for Peers {
 
 /// Creates a member's sender and receiver, and removes the leftovers of an earlier process.
 /// Transfers run on `runtime`. Call `connect` on the sender before the first transfer.
-pub fn open(
+pub(crate) fn open(
     settings: TransferSettings,
     engine: Arc<Engine>,
     store: Store,

@@ -25,7 +25,7 @@ use crate::state::storage::Engine;
 
 /// Sends snapshots to other members. Cheap to clone.
 #[derive(Clone)]
-pub struct OutgoingSnapshots {
+pub(crate) struct OutgoingSnapshots {
     engine: Arc<Engine>,
     store: Store,
     checkpoints: Arc<CheckpointCache>,
@@ -55,7 +55,7 @@ impl OutgoingSnapshots {
 
     /// Supplies the connections to the peers. This is a separate step because the transport, which
     /// owns the connections, can only be created after this sender.
-    pub fn connect(&self, peers: Peers) {
+    pub(crate) fn connect(&self, peers: Peers) {
         self.call_by(Box::new(peers));
     }
 
@@ -65,7 +65,7 @@ impl OutgoingSnapshots {
     }
 
     /// Aborts all transfers. Call this before closing the store.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.attempts.close();
     }
 

@@ -249,9 +249,9 @@ async fn a_member_gets_the_state_of_another() {
     sender.apply(Body::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 600 }));
     assert!(receiver.machine.conf().voters.is_empty());
     let message = sender.offer(RECEIVER).await;
-    let applied = sender.machine.applied();
+    let applied = sender.machine.last_applied();
     let metadata = message.get_snapshot().get_metadata().clone();
-    assert_eq!((metadata.index, metadata.term), applied);
+    assert_eq!(applied, (metadata.index, metadata.term).into());
     assert_eq!(metadata.get_conf_state().voters, [SENDER, RECEIVER]);
     // Later changes are not in the snapshot.
     let hash = sender.hash();
@@ -261,7 +261,7 @@ async fn a_member_gets_the_state_of_another() {
     assert_eq!(message.get_snapshot().get_metadata(), &metadata);
 
     receiver.install(&message).unwrap();
-    assert_eq!(receiver.machine.applied(), applied);
+    assert_eq!(receiver.machine.last_applied(), applied);
     assert_eq!(receiver.hash(), hash);
     let effects = receiver.machine.commit().unwrap();
     let reloaded = effects.reloaded.expect("the install is reported");
@@ -277,7 +277,7 @@ async fn a_member_gets_the_state_of_another() {
     let identity = Identity::load(&engine).unwrap().unwrap();
     assert_eq!(identity.member_id, RECEIVER);
     let (machine, store) = Machine::open(engine).unwrap();
-    assert_eq!(machine.applied(), applied);
+    assert_eq!(machine.last_applied(), applied);
     assert_eq!(store.hash_kv(0).unwrap(), hash);
 }
 

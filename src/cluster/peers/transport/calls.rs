@@ -18,7 +18,7 @@ use tower::{ServiceExt as _, service_fn};
 
 use super::etcd::{self, EtcdLink, PeerInquiry};
 use super::remote::OwnLink;
-use super::service::{BackgroundCalls, IN_BACKGROUND, PeerCalls, PeerService, SnapshotReceiver};
+use super::service::{IN_BACKGROUND, PeerCalls, PeerService, SnapshotReceiver};
 use super::{PeerGroup, PeerLink};
 use crate::net::GrpcChannel;
 use crate::proto::etcdserverpb::{
@@ -59,7 +59,7 @@ pub(crate) enum HashReply {
 
 /// A handle for calling the other members. Cheap to clone.
 #[derive(Clone)]
-pub struct Peers {
+pub(crate) struct Peers {
     pub(super) group: Arc<PeerGroup>,
 }
 
@@ -70,7 +70,7 @@ impl Peers {
     }
 
     /// Renews a lease on the leader. Returns its TTL in seconds, or 0 if it does not exist.
-    pub async fn lease_keep_alive(&self, leader: u64, id: i64) -> Result<i64, Status> {
+    pub(crate) async fn lease_keep_alive(&self, leader: u64, id: i64) -> Result<i64, Status> {
         let request = LeaseKeepAliveRequest { id };
         match self.callee(leader)? {
             Callee::Stele(link) => Ok(answered(client(link).lease_keep_alive(request).await)?.ttl),
@@ -80,7 +80,7 @@ impl Peers {
 
     /// Like [`Peers::lease_keep_alive`] for several leases, in one round trip. etcd and earlier
     /// releases of stele get a call for each lease, and these calls run concurrently.
-    pub async fn renew_leases(&self, leader: u64, ids: &[i64]) -> Result<Vec<i64>, Status> {
+    pub(crate) async fn renew_leases(&self, leader: u64, ids: &[i64]) -> Result<Vec<i64>, Status> {
         if let (Callee::Stele(link), 2..) = (self.callee(leader)?, ids.len()) {
             let request = RenewLeasesRequest { ids: ids.to_vec() };
             match answered(client(link).renew_leases(request).await) {
@@ -93,7 +93,7 @@ impl Peers {
         try_join_all(ids.iter().map(|&id| self.lease_keep_alive(leader, id))).await
     }
 
-    pub async fn lease_time_to_live(
+    pub(crate) async fn lease_time_to_live(
         &self,
         leader: u64,
         request: LeaseTimeToLiveRequest,
@@ -106,7 +106,7 @@ impl Peers {
 
     /// Asks the leader to promote a learner. Returns the member list after the promotion. A leader
     /// that runs etcd needs the caller's auth `token` while auth is on.
-    pub async fn member_promote(
+    pub(crate) async fn member_promote(
         &self,
         leader: u64,
         id: u64,
@@ -123,7 +123,11 @@ impl Peers {
         }
     }
 
-    pub async fn hash_kv(&self, member: u64, revision: i64) -> Result<HashKvResponse, Status> {
+    pub(crate) async fn hash_kv(
+        &self,
+        member: u64,
+        revision: i64,
+    ) -> Result<HashKvResponse, Status> {
         match self.callee(member)? {
             Callee::Stele(link) => answered(client(link).hash_kv(HashKvRequest { revision }).await),
             Callee::Etcd(link) => link.hash_kv(revision).await,
@@ -161,14 +165,14 @@ impl Peers {
         }
     }
 
-    pub async fn version(&self, member: u64) -> Result<VersionResponse, Status> {
+    pub(crate) async fn version(&self, member: u64) -> Result<VersionResponse, Status> {
         match self.callee(member)? {
             Callee::Stele(link) => answered(client(link).version(VersionRequest {}).await),
             Callee::Etcd(link) => link.version().await,
         }
     }
 
-    pub async fn applied_index(&self, member: u64) -> Result<u64, Status> {
+    pub(crate) async fn applied_index(&self, member: u64) -> Result<u64, Status> {
         let Callee::Stele(link) = self.callee(member)? else {
             return Err(Status::unimplemented(
                 "etcd does not report its applied index to peers",
@@ -196,7 +200,7 @@ impl Peers {
 
     /// The connection to a peer, if the peer is connected and runs etcd. A peer that runs stele has
     /// none, whichever protocol it gets.
-    pub fn etcd_link(&self, id: u64) -> Option<Arc<EtcdLink>> {
+    pub(crate) fn etcd_link(&self, id: u64) -> Option<Arc<EtcdLink>> {
         self.http1_link(id).filter(|link| !link.runs_stele())
     }
 
@@ -215,7 +219,7 @@ impl Peers {
     }
 
     /// How long the peer has been connected, or `None` if it is disconnected.
-    pub fn connected_for(&self, id: u64) -> Option<Duration> {
+    pub(crate) fn connected_for(&self, id: u64) -> Option<Duration> {
         let since = self.group.remote(id)?.connected_since()?;
         Some(since.elapsed())
     }
@@ -226,46 +230,31 @@ impl Peers {
         self.callee(id).is_ok()
     }
 
-    /// The last measured round-trip time.
-    pub fn round_trip(&self, id: u64) -> Option<Duration> {
-        self.group.remote(id)?.round_trip()
-    }
-
     /// Opens a separate connection for sending a snapshot.
-    pub async fn snapshot_client(&self, id: u64) -> Result<PeerClient<PeerLink>, Status> {
+    pub(crate) async fn snapshot_client(&self, id: u64) -> Result<PeerClient<PeerLink>, Status> {
         let remote = self.group.remote(id).ok_or_else(|| no_member(id))?;
         remote.separate_client(&self.group.local).await
     }
 
     /// Resolves when a peer reports that this member has been removed. The server should then stop
     /// (CLU-8).
-    pub async fn removed(&self) {
+    pub(crate) async fn removed(&self) {
         self.group.local.removed.cancelled().await;
     }
 
     /// Closes all connections and ends the calls that peers have made to this member. Open calls
     /// would delay shutdown.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.group.local.closing.cancel();
     }
 
     /// The services of the peer port: the gRPC service, and etcd's protocol.
-    pub fn routes(
+    pub(crate) fn routes(
         &self,
         calls: Arc<dyn PeerCalls>,
         snapshots: Arc<dyn SnapshotReceiver>,
     ) -> (Routes, GrpcChannel) {
-        self.routes_with(calls, None, snapshots)
-    }
-
-    /// Like [`Peers::routes`]. Without `background`, every hash is computed at full speed.
-    pub(crate) fn routes_with(
-        &self,
-        calls: Arc<dyn PeerCalls>,
-        background: Option<Arc<dyn BackgroundCalls>>,
-        snapshots: Arc<dyn SnapshotReceiver>,
-    ) -> (Routes, GrpcChannel) {
-        let service = PeerService::new(self.group.clone(), calls, background, snapshots);
+        let service = PeerService::new(self.group.clone(), calls, snapshots);
         let server = PeerServer::new(service.clone())
             .max_decoding_message_size(super::lane::MAX_FRAME_BYTES);
         let grpc = Routes::new(server).prepare();

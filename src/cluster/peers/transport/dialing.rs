@@ -353,7 +353,7 @@ impl Dialing {
         let answer = tokio::time::timeout(limit, asking).await;
         let unix_nanos = answer.map_err(|_| Status::deadline_exceeded("a ping timed out"))??;
         let spent = began.elapsed();
-        self.remote.set_round_trip(spent);
+        self.remote.record_round_trip(spent);
         let theirs = Duration::from_nanos(unix_nanos.try_into().unwrap_or(0));
         let ours = UNIX_EPOCH.elapsed().unwrap_or_default();
         let ahead_seconds = ours.as_secs_f64() - theirs.as_secs_f64();

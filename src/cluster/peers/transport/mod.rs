@@ -43,7 +43,7 @@ mod sending;
 mod service;
 #[cfg(test)]
 mod tests;
-pub mod wire;
+pub(crate) mod wire;
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -63,14 +63,13 @@ use crate::net::dial::{self, Dialer};
 use crate::net::tls::ClientTls;
 use crate::net::{Url, listener};
 use crate::state::machine::HistoryId;
-pub use calls::Peers;
+pub(crate) use calls::Peers;
 pub(crate) use calls::{HashPace, HashReply};
 pub(super) use etcd::caller_urls;
-pub use etcd::{BodyReader, EtcdLink, PeerInquiry, members_of};
-pub use remote::PeerLink;
+pub(crate) use etcd::{BodyReader, EtcdLink, PeerInquiry, members_of};
+pub(crate) use remote::PeerLink;
 use remote::Remote;
-pub(crate) use service::BackgroundCalls;
-pub use service::{PeerCalls, SnapshotParts, SnapshotReceiver, SnapshotReplies};
+pub(crate) use service::{PeerCalls, SnapshotParts, SnapshotReceiver, SnapshotReplies};
 
 /// Limit on peers that have called us but are not in our member list yet. It exceeds the size of
 /// a real cluster. Each of them costs a task and two empty queues.
@@ -80,7 +79,7 @@ const MAX_UNLISTED: usize = 16;
 const LINGER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
-pub struct TransportSettings {
+pub(crate) struct TransportSettings {
     pub cluster_id: u64,
     pub member_id: u64,
     /// This member's advertised peer URLs.
@@ -94,13 +93,13 @@ pub struct TransportSettings {
 }
 
 /// Sends snapshots to other members.
-pub trait SnapshotOutbox: Send {
+pub(crate) trait SnapshotOutbox: Send {
     /// Sends a `MsgSnapshot` without blocking, and later calls [`PeerInbox::snapshot_sent`].
     fn send(&mut self, message: Message);
 }
 
 /// The network implementation of `Transport`.
-pub struct PeerTransport {
+pub(crate) struct PeerTransport {
     group: Arc<PeerGroup>,
     snapshots: Box<dyn SnapshotOutbox>,
 }
@@ -136,7 +135,7 @@ struct Remotes {
 
 impl PeerTransport {
     /// Creates the transport. Its connections run on `runtime`.
-    pub fn new(
+    pub(crate) fn new(
         settings: TransportSettings,
         inbox: PeerInbox,
         snapshots: Box<dyn SnapshotOutbox>,
@@ -170,7 +169,7 @@ impl PeerTransport {
         }
     }
 
-    pub fn peers(&self) -> Peers {
+    pub(crate) fn peers(&self) -> Peers {
         Peers {
             group: self.group.clone(),
         }

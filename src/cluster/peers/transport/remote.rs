@@ -25,7 +25,7 @@ use crate::net::dial::Link;
 use crate::proto::peer::peer_client::PeerClient;
 
 /// Sends requests to a peer. Each request carries the handshake headers, which identify both sides.
-pub type PeerLink = Link<Body>;
+pub(crate) type PeerLink = Link<Body>;
 
 /// Minimum time between two reports to raft that a peer is unreachable. More would be useless:
 /// after one report, raft pauses appends until it hears from the peer.
@@ -41,7 +41,6 @@ pub(super) struct Remote {
     live: RwLock<Option<PeerRoute>>,
     pub(super) reverse_streams: watch::Sender<ReverseStreams>,
     last_report: Mutex<Option<Instant>>,
-    round_trip: Mutex<Option<Duration>>,
     /// The index of the last uncommitted entry that was withheld. It is logged once.
     last_withheld: AtomicU64,
     pub(super) clock_drift: Mutex<ClockDrift>,
@@ -111,7 +110,6 @@ impl Remote {
             live: RwLock::new(None),
             reverse_streams: watch::Sender::default(),
             last_report: Mutex::new(None),
-            round_trip: Mutex::new(None),
             last_withheld: AtomicU64::new(0),
             clock_drift: Mutex::default(),
             closing: local.closing.child_token(),
@@ -232,9 +230,8 @@ impl Remote {
         }
     }
 
-    pub(super) fn set_round_trip(&self, spent: Duration) {
+    pub(super) fn record_round_trip(&self, spent: Duration) {
         self.metrics.round_trip.observe(spent.as_secs_f64());
-        *self.round_trip.lock() = Some(spent);
     }
 
     /// Opens a separate connection, so that a snapshot does not delay raft's messages.
@@ -259,9 +256,5 @@ impl Remote {
             }
         }
         Err(failure)
-    }
-
-    pub(super) fn round_trip(&self) -> Option<Duration> {
-        *self.round_trip.lock()
     }
 }

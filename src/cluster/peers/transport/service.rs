@@ -44,7 +44,7 @@ pub(super) const IN_BACKGROUND: &str = "stele-background";
 
 /// The calls that a member serves for its peers, besides raft's messages.
 #[tonic::async_trait]
-pub trait PeerCalls: Send + Sync + 'static {
+pub(crate) trait PeerCalls: Send + Sync + 'static {
     /// Returns the lease's TTL, or 0 if it does not exist.
     async fn lease_keep_alive(&self, id: i64) -> Result<i64, Status>;
 
@@ -60,19 +60,17 @@ pub trait PeerCalls: Send + Sync + 'static {
 
     async fn member_promote(&self, id: u64) -> Result<Vec<Member>, Status>;
 
-    /// While auth is on, fails unless `token` belongs to a user with the root role. The default is
-    /// for an implementation that has no auth.
-    async fn require_root(&self, _token: Option<&[u8]>) -> Result<(), Status> {
-        Ok(())
-    }
+    /// While auth is on, fails unless `token` belongs to a user with the root role.
+    async fn require_root(&self, token: Option<&[u8]>) -> Result<(), Status>;
 
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Status>;
 
     /// The hash that peers running stele get: HashKV without the row that `--bump-revision` leaves.
     /// Earlier releases dropped that row, so healthy members may differ in it.
-    async fn hash_of_keys(&self, revision: i64) -> Result<HashKvResponse, Status> {
-        self.hash_kv(revision).await
-    }
+    async fn hash_of_keys(&self, revision: i64) -> Result<HashKvResponse, Status>;
+
+    /// Like [`PeerCalls::hash_of_keys`], for a call that has [`IN_BACKGROUND`].
+    async fn hash_in_background(&self, revision: i64) -> Result<HashKvResponse, Status>;
 
     fn applied_index(&self) -> u64;
 
@@ -85,19 +83,12 @@ pub trait PeerCalls: Send + Sync + 'static {
     fn is_downgrading(&self) -> bool;
 }
 
-/// Serves the calls that have [`IN_BACKGROUND`].
-#[tonic::async_trait]
-pub(crate) trait BackgroundCalls: Send + Sync + 'static {
-    /// Like [`PeerCalls::hash_of_keys`].
-    async fn hash_in_background(&self, revision: i64) -> Result<HashKvResponse, Status>;
-}
-
 /// The two directions of a `Snapshot` call.
-pub type SnapshotParts = Pin<Box<dyn Stream<Item = Result<SnapshotPart, Status>> + Send>>;
-pub type SnapshotReplies = Pin<Box<dyn Stream<Item = Result<SnapshotReply, Status>> + Send>>;
+pub(crate) type SnapshotParts = Pin<Box<dyn Stream<Item = Result<SnapshotPart, Status>> + Send>>;
+pub(crate) type SnapshotReplies = Pin<Box<dyn Stream<Item = Result<SnapshotReply, Status>> + Send>>;
 
 /// Receives snapshots from other members.
-pub trait SnapshotReceiver: Send + Sync + 'static {
+pub(crate) trait SnapshotReceiver: Send + Sync + 'static {
     fn receive(&self, from: u64, parts: SnapshotParts) -> SnapshotReplies;
 
     /// Receives a snapshot in etcd's format: raft's message, and then a database file. Resolves
@@ -113,7 +104,6 @@ pub trait SnapshotReceiver: Send + Sync + 'static {
 pub(super) struct PeerService {
     pub(super) group: Arc<PeerGroup>,
     pub(super) calls: Arc<dyn PeerCalls>,
-    background: Option<Arc<dyn BackgroundCalls>>,
     pub(super) snapshots: Arc<dyn SnapshotReceiver>,
     /// The last refusal of each caller.
     refused: Arc<Mutex<HashMap<u64, HandshakeRefusal>>>,
@@ -123,13 +113,11 @@ impl PeerService {
     pub(super) fn new(
         group: Arc<PeerGroup>,
         calls: Arc<dyn PeerCalls>,
-        background: Option<Arc<dyn BackgroundCalls>>,
         snapshots: Arc<dyn SnapshotReceiver>,
     ) -> PeerService {
         PeerService {
             group,
             calls,
-            background,
             snapshots,
             refused: Arc::default(),
         }
@@ -300,13 +288,12 @@ impl Peer for PeerService {
     ) -> Result<Response<HashKvResponse>, Status> {
         self.admit(request.metadata())?;
         let revision = request.get_ref().revision;
-        let response = match &self.background {
-            Some(background) if request.metadata().contains_key(IN_BACKGROUND) => {
-                let hashing = background.hash_in_background(revision);
-                let hashed = self.group.local.closing.run_until_cancelled(hashing).await;
-                hashed.ok_or_else(|| Status::unavailable("the member is stopping"))??
-            }
-            _ => self.calls.hash_of_keys(revision).await?,
+        let response = if request.metadata().contains_key(IN_BACKGROUND) {
+            let hashing = self.calls.hash_in_background(revision);
+            let hashed = self.group.local.closing.run_until_cancelled(hashing).await;
+            hashed.ok_or_else(|| Status::unavailable("the member is stopping"))??
+        } else {
+            self.calls.hash_of_keys(revision).await?
         };
         Ok(Response::new(response))
     }

@@ -44,6 +44,18 @@ struct Calls {
 
 #[tonic::async_trait]
 impl PeerCalls for Calls {
+    async fn require_root(&self, _: Option<&[u8]>) -> Result<(), Status> {
+        Ok(())
+    }
+
+    async fn hash_of_keys(&self, revision: i64) -> Result<HashKvResponse, Status> {
+        self.hash_kv(revision).await
+    }
+
+    async fn hash_in_background(&self, revision: i64) -> Result<HashKvResponse, Status> {
+        self.hash_of_keys(revision).await
+    }
+
     async fn lease_keep_alive(&self, id: i64) -> Result<i64, Status> {
         match id {
             0 => Err(Status::not_found("etcdserver: requested lease not found")),
@@ -290,7 +302,16 @@ async fn messages_of_a_lane_arrive_once_and_in_order() {
         one.transport.send(vec![append(1, 2, index, 100), beat]);
     }
     two.receive_in_order(2000, 2000).await;
-    assert!(one.transport.peers().round_trip(2).is_some());
+}
+
+#[tokio::test]
+async fn a_connection_measures_its_round_trip() {
+    // All tests share the metrics, and no other has this id.
+    let (mut one, other) = (start(1), start(0x7e57));
+    one.connect(other.peer()).await;
+    let round_trips =
+        crate::metrics::NETWORK_PEER_ROUND_TRIP_TIME_SECONDS.with_label_values(&["7e57"]);
+    until("a measurement", || round_trips.get_sample_count() > 0).await;
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use crate::proto::peer::{
 
 /// Why a raft message is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub enum InvalidMessage {
+pub(crate) enum InvalidMessage {
     #[error("unexpected raft message type {0}")]
     Kind(i32),
     #[error("unknown raft entry type {0}")]
@@ -26,7 +26,7 @@ pub enum InvalidMessage {
 }
 
 /// Converts a message to its prost type without copying the payloads.
-pub fn to_wire(mut message: Message) -> RaftMessage {
+pub(crate) fn to_wire(mut message: Message) -> RaftMessage {
     RaftMessage {
         msg_type: message.msg_type.value(),
         to: message.to,
@@ -80,7 +80,7 @@ fn snapshot_out(mut snapshot: Snapshot) -> RaftSnapshot {
 
 /// # Errors
 /// Fails if no correct member could have sent the message.
-pub fn from_wire(wire: RaftMessage) -> Result<Message, InvalidMessage> {
+pub(crate) fn from_wire(wire: RaftMessage) -> Result<Message, InvalidMessage> {
     let msg_type = MessageType::from_i32(wire.msg_type)
         .filter(|kind| !is_local_msg(*kind))
         .ok_or(InvalidMessage::Kind(wire.msg_type))?;

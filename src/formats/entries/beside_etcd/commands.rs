@@ -12,7 +12,7 @@ use crate::state::machine::{CommandError, Published};
 use crate::state::mvcc::KeyRange;
 
 /// Fails if the transaction must not reach a member that runs etcd.
-pub fn check_beside_etcd(
+pub(crate) fn check_beside_etcd(
     txn: &TxnRequest,
     header: &Header,
     published: &Published,
@@ -52,7 +52,7 @@ pub(super) fn check_shape(txn: &TxnRequest, skips_ranges: bool) -> Result<(), Co
 /// Fails if a command other than a transaction must not reach etcd 3.5. That release stops checking
 /// permissions when it applies an alarm, and resumes when it is restarted or the alarm is cleared
 /// (`Alarm` in its server/etcdserver/apply.go). Puts do not matter, because alarms forbid them.
-pub fn check_beside_etcd_3_5(
+pub(crate) fn check_beside_etcd_3_5(
     body: &Body,
     header: &Header,
     published: &Published,

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::message;
 
+use super::beside_etcd::commands::{check_beside_etcd, check_beside_etcd_3_5};
 use super::messages::{Attributes, InternalLogin, MemberAttributes, field};
 use super::*;
 use crate::formats::wal::Entry;

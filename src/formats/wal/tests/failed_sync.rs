@@ -20,8 +20,8 @@ fn a_write_after_a_failed_sync_and_a_restart_survives_a_power_loss() {
         segment_bytes: 4096,
         unsafe_no_fsync: false,
     };
-    let restart = || Wal::open_checked(&settings, OWNER.member_id, 0, 0, Losses::Refused);
-    let log = Wal::create_after(&settings, OWNER, LogId::default(), &state(2, 1, 0), &[]).unwrap();
+    let restart = || Wal::open(&settings, OWNER.member_id, 0, 0, Losses::Refused);
+    let log = Wal::create(&settings, OWNER, LogId::default(), &state(2, 1, 0), &[]).unwrap();
 
     disk.0.lock().fails_next_sync = true;
     log.persist(None, &entries(1..4, 2), None).unwrap_err();

@@ -57,9 +57,9 @@ impl Fixture {
             segment_bytes: 4096,
             ..WalSettings::on_disk(&root.path().join("missing/wal"))
         };
-        let wal = Wal::create(&settings, OWNER, (0, 0), &state(2, 1, 0), &[]).unwrap();
+        let wal = Wal::create(&settings, OWNER, LogId::default(), &state(2, 1, 0), &[]).unwrap();
         for entry in entries(1..last + 1, 2) {
-            wal.write(None, &[entry], None).unwrap();
+            wal.persist(None, &[entry], None).unwrap();
         }
         (
             Fixture {
@@ -71,7 +71,14 @@ impl Fixture {
     }
 
     fn open(&self, applied: u64) -> Result<Wal, WalError> {
-        Wal::open(&self.settings, OWNER.member_id, applied, 0).map(Option::unwrap)
+        Wal::open(
+            &self.settings,
+            OWNER.member_id,
+            applied,
+            0,
+            Losses::Accepted,
+        )
+        .map(Option::unwrap)
     }
 
     fn segments(&self) -> Vec<PathBuf> {
@@ -100,7 +107,7 @@ impl Fixture {
 }
 
 fn read_all(wal: &Wal) -> Vec<Entry> {
-    wal.read(wal.base_id().index + 1, wal.last_index() + 1, u64::MAX)
+    wal.read(wal.base().index + 1, wal.last_index() + 1, u64::MAX)
         .unwrap()
 }
 
@@ -136,7 +143,7 @@ fn the_records_of_etcd_are_reproduced_byte_for_byte() {
 fn a_new_term_replaces_entries_of_earlier_segments() {
     let (fixture, wal) = Fixture::with_entries(200);
     assert!(fixture.segments().len() > 3);
-    wal.write(None, &entries(20..220, 3), Some(state(3, 2, 19)))
+    wal.persist(None, &entries(20..220, 3), Some(state(3, 2, 19)))
         .unwrap();
     let expected = [entries(1..20, 2), entries(20..220, 3)].concat();
     assert_eq!(read_all(&wal), expected);
@@ -157,7 +164,7 @@ fn a_write_larger_than_the_buffer_is_read_back() {
     for entry in &mut large {
         entry.data = vec![entry.index as u8; 600_001].into();
     }
-    wal.write(None, &large, None).unwrap();
+    wal.persist(None, &large, None).unwrap();
     for (max_bytes, count) in [(0, 1), (1_300_000, 2), (u64::MAX, 5)] {
         assert!(wal.read(1, 6, max_bytes).unwrap() == large[..count]);
     }
@@ -174,14 +181,19 @@ fn trimmed_entries_stay_on_disk_until_a_purge() {
     // Trimmed entries stay on disk. In a copy of a live data directory, the store may be older than
     // the log and still need them.
     assert_eq!(read_all(&fixture.open(250).unwrap()), entries(251..301, 2));
-    let wal = Wal::open(&fixture.settings, 1, 300, 60).unwrap().unwrap();
-    assert_eq!(wal.base(), (240, 2));
+    let wal = Wal::open(&fixture.settings, 1, 300, 60, Losses::Accepted)
+        .unwrap()
+        .unwrap();
+    assert_eq!(wal.base(), (240, 2).into());
     wal.trim(300);
     wal.purge().unwrap();
     assert_eq!(fixture.segments().len(), 1);
     drop(wal);
     let wal = fixture.open(300).unwrap();
-    assert_eq!((wal.base(), wal.hard_state()), ((300, 2), state(2, 1, 0)));
+    assert_eq!(
+        (wal.base(), wal.hard_state()),
+        ((300, 2).into(), state(2, 1, 0))
+    );
 }
 
 #[test]
@@ -190,16 +202,16 @@ fn kept_segments_hold_a_trim_back_until_fewer_are_kept() {
     assert!(fixture.segments().len() > 4);
     wal.keep_segments(3);
     wal.trim(299);
-    let kept = wal.base_id().index;
+    let kept = wal.base().index;
     wal.purge().unwrap();
     // The base entry is in the segment before them.
     assert_eq!(fixture.segments().len(), 4);
     assert_eq!(read_all(&wal), entries(kept + 1..301, 2));
     assert!(wal.read(kept, kept + 1, 0).is_err());
     wal.keep_segments(2);
-    assert!((kept + 1..299).contains(&wal.base_id().index));
+    assert!((kept + 1..299).contains(&wal.base().index));
     wal.keep_segments(0);
-    assert_eq!(wal.base_id().index, 299);
+    assert_eq!(wal.base().index, 299);
 }
 
 #[test]
@@ -207,17 +219,17 @@ fn a_snapshot_replaces_all_entries() {
     for index in [20, 1000] {
         let (fixture, wal) = Fixture::with_entries(100);
         let after = entries(index + 1..index + 4, 9);
-        wal.write(Some((index, 5)), &after, Some(state(9, 3, index)))
+        wal.persist(Some((index, 5).into()), &after, Some(state(9, 3, index)))
             .unwrap();
         drop(wal);
         assert!(matches!(
             fixture.open(10),
             Err(WalError::MissingEntry { index: 11, .. })
         ));
-        let wal = Wal::open(&fixture.settings, 1, index, 5000)
+        let wal = Wal::open(&fixture.settings, 1, index, 5000, Losses::Accepted)
             .unwrap()
             .unwrap();
-        assert_eq!((wal.base(), read_all(&wal)), ((index, 5), after));
+        assert_eq!((wal.base(), read_all(&wal)), ((index, 5).into(), after));
         wal.purge().unwrap();
         assert_eq!(fixture.segments().len(), 1);
     }
@@ -292,8 +304,8 @@ fn a_zeroed_sector_before_later_writes_is_refused() {
 #[test]
 fn the_first_write_of_a_segment_cannot_be_torn() {
     let (fixture, wal) = Fixture::with_entries(0);
-    wal.write(None, &entries(1..100, 2), None).unwrap();
-    wal.write(None, &entries(100..200, 2), None).unwrap();
+    wal.persist(None, &entries(1..100, 2), None).unwrap();
+    wal.persist(None, &entries(100..200, 2), None).unwrap();
     let segment = &fixture.segments()[1];
     let mut content = fs::read(segment).unwrap();
     content[512..1024].fill(0);
@@ -319,7 +331,7 @@ fn a_truncated_last_segment_keeps_its_complete_writes() {
         fs::write(segment, &content[..size]).unwrap();
         let (wal, next) = (fixture.open(0).unwrap(), complete as u64 + 1);
         assert_eq!(wal.last_index(), next - 1);
-        wal.write(None, &entries(next..9, 2), None).unwrap();
+        wal.persist(None, &entries(next..9, 2), None).unwrap();
         drop(wal);
         assert_eq!(read_all(&fixture.open(0).unwrap()), entries(1..9, 2));
     }
@@ -404,7 +416,7 @@ fn an_original_log_is_refused_after_every_truncation_and_every_hole() {
     let last = fixture.segments().pop().unwrap();
     let content = fs::read(&last).unwrap();
     let offsets = frame_offsets(&content);
-    let opens = |losses| Wal::open_checked(&fixture.settings, 1, 0, 0, losses).is_ok();
+    let opens = |losses| Wal::open(&fixture.settings, 1, 0, 0, losses).is_ok();
     assert!(opens(Losses::Refused));
     for length in 0..=offsets[offsets.len() - 1] {
         fs::write(&last, &content[..length]).unwrap();
@@ -446,7 +458,7 @@ fn an_open_log_finds_damage_and_leaves_it_behind() {
         wal.recycle_all_but(9).unwrap();
         assert_eq!(wal.damage(), None);
         drop(wal);
-        let wal = Wal::open_checked(&fixture.settings, 1, 71, 99, Losses::Refused)
+        let wal = Wal::open(&fixture.settings, 1, 71, 99, Losses::Refused)
             .unwrap()
             .unwrap();
         assert_eq!(
@@ -468,7 +480,7 @@ fn damage_to_a_segment_that_only_the_archive_wants_does_not_cost_the_log() {
         entries: LAST,
         segments: segments.len(),
     };
-    let log = Wal::open_checked(&fixture.settings, 1, LAST, history, Losses::Refused);
+    let log = Wal::open(&fixture.settings, 1, LAST, history, Losses::Refused);
     assert_eq!(log.unwrap().unwrap().last_index(), LAST);
 }
 

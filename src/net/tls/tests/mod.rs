@@ -317,9 +317,3 @@ async fn a_slow_reader_gets_the_end_of_an_answer() {
         timeout(TIME_LIMIT, reading).await.unwrap().unwrap();
     }
 }
-
-#[test]
-fn the_error_of_a_verifier_builder_converts() {
-    let error = TlsError::from(VerifierBuilderError::NoRootAnchors);
-    assert!(matches!(error, TlsError::Verifier(_)));
-}

@@ -42,7 +42,7 @@ pub(in crate::node) async fn watch(
     restart: Option<CancellationToken>,
 ) {
     // Only `auto` can join again.
-    let restart = restart.filter(|_| config.private().is_auto);
+    let restart = restart.filter(|_| config.initial.is_auto);
     loop {
         metrics::STELE_DATA_DIR_REPLACED.set(0);
         let path = until_replaced(&location).await;

@@ -62,7 +62,7 @@ impl Repairer {
     ) -> Repairer {
         Repairer {
             own: publish::own_member(config, member.identity.member_id),
-            max_repairs: config.private().max_repairs,
+            max_repairs: config.max_repairs,
             fetcher: Fetcher::new(config, dir, &location, member.identity),
             member,
             location,

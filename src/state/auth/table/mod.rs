@@ -74,7 +74,7 @@ pub enum AuthError {
 
 /// How a grant treats the role's other permissions that have the same start key (AUT-19).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum GrantRule {
+pub(crate) enum GrantRule {
     /// The grant replaces the one with the same range. If there is none, it goes after them.
     ReplaceAny,
     /// Only the first of them can be replaced. Otherwise the grant goes after them.
@@ -124,7 +124,7 @@ impl Accounts {
 ///
 /// Invariant: `permissions` always matches `users` and `roles`.
 #[derive(Debug, Default)]
-pub struct AuthTable {
+pub(crate) struct AuthTable {
     users: BTreeMap<Bytes, StoredUser>,
     roles: BTreeMap<Bytes, Role>,
     permissions: Arc<Permissions>,
@@ -153,7 +153,7 @@ impl AuthTable {
     }
 
     /// Copies the whole table, for export.
-    pub fn accounts(&self) -> Accounts {
+    pub(crate) fn accounts(&self) -> Accounts {
         Accounts {
             is_enabled: self.permissions.is_enabled,
             revision: self.permissions.revision,
@@ -163,12 +163,12 @@ impl AuthTable {
     }
 
     /// The current permissions, including the effects of staged commands.
-    pub fn permissions(&self) -> &Arc<Permissions> {
+    pub(crate) fn permissions(&self) -> &Arc<Permissions> {
         &self.permissions
     }
 
     /// Enables auth without raising the auth revision (AUT-2).
-    pub fn enable(&mut self, rows: &mut impl MetaRows) -> Result<(), AuthError> {
+    pub(crate) fn enable(&mut self, rows: &mut impl MetaRows) -> Result<(), AuthError> {
         if self.permissions.is_enabled {
             return Ok(());
         }
@@ -185,7 +185,7 @@ impl AuthTable {
     }
 
     /// Disables auth and returns whether it was enabled (AUT-3).
-    pub fn disable(&mut self, rows: &mut impl MetaRows) -> bool {
+    pub(crate) fn disable(&mut self, rows: &mut impl MetaRows) -> bool {
         let was_enabled = self.permissions.is_enabled;
         if was_enabled {
             Arc::make_mut(&mut self.permissions).is_enabled = false;
@@ -195,7 +195,7 @@ impl AuthTable {
     }
 
     /// Adds the user `name`. The request must contain a hash instead of the password (AUT-9).
-    pub fn add_user(
+    pub(crate) fn add_user(
         &mut self,
         rows: &mut impl MetaRows,
         name: &[u8],
@@ -223,7 +223,11 @@ impl AuthTable {
     }
 
     /// Deletes a user. The root user cannot be deleted while auth is enabled (AUT-12).
-    pub fn delete_user(&mut self, rows: &mut impl MetaRows, name: &[u8]) -> Result<(), AuthError> {
+    pub(crate) fn delete_user(
+        &mut self,
+        rows: &mut impl MetaRows,
+        name: &[u8],
+    ) -> Result<(), AuthError> {
         if self.permissions.is_enabled && name == ROOT_NAME {
             return Err(AuthError::InvalidManagement);
         }
@@ -236,7 +240,7 @@ impl AuthTable {
 
     /// Replaces a user's password hash. For a `no_password` user, only the auth revision changes
     /// (AUT-13). etcd stores an empty password as an empty hash, which matches no password.
-    pub fn change_password(
+    pub(crate) fn change_password(
         &mut self,
         rows: &mut impl MetaRows,
         name: &[u8],
@@ -252,7 +256,7 @@ impl AuthTable {
     }
 
     /// Grants a role to a user. Does nothing if the user already has the role (AUT-14).
-    pub fn grant_role(
+    pub(crate) fn grant_role(
         &mut self,
         rows: &mut impl MetaRows,
         name: &[u8],
@@ -270,7 +274,7 @@ impl AuthTable {
     }
 
     /// The root user cannot lose the root role while auth is enabled (AUT-15).
-    pub fn revoke_role(
+    pub(crate) fn revoke_role(
         &mut self,
         rows: &mut impl MetaRows,
         name: &[u8],
@@ -287,7 +291,11 @@ impl AuthTable {
     }
 
     /// Adds a role without permissions (AUT-17).
-    pub fn add_role(&mut self, rows: &mut impl MetaRows, name: &[u8]) -> Result<(), AuthError> {
+    pub(crate) fn add_role(
+        &mut self,
+        rows: &mut impl MetaRows,
+        name: &[u8],
+    ) -> Result<(), AuthError> {
         if name.is_empty() {
             return Err(AuthError::RoleEmpty);
         }
@@ -303,7 +311,11 @@ impl AuthTable {
     }
 
     /// Deletes a role and revokes it from all users (AUT-18).
-    pub fn delete_role(&mut self, rows: &mut impl MetaRows, name: &[u8]) -> Result<(), AuthError> {
+    pub(crate) fn delete_role(
+        &mut self,
+        rows: &mut impl MetaRows,
+        name: &[u8],
+    ) -> Result<(), AuthError> {
         if self.permissions.is_enabled && name == ROOT_NAME {
             return Err(AuthError::InvalidManagement);
         }
@@ -324,7 +336,7 @@ impl AuthTable {
 
     /// Grants a permission to a role. If the role already has a permission for this range, that
     /// permission's access type is replaced, as far as `rule` allows.
-    pub fn grant_permission(
+    pub(crate) fn grant_permission(
         &mut self,
         rows: &mut impl MetaRows,
         role_name: &[u8],
@@ -364,7 +376,7 @@ impl AuthTable {
     }
 
     /// Revokes a permission from a role. The range must match a granted range exactly (AUT-20).
-    pub fn revoke_permission(
+    pub(crate) fn revoke_permission(
         &mut self,
         rows: &mut impl MetaRows,
         role_name: &[u8],
@@ -449,7 +461,7 @@ pub fn name_as_text(name: &[u8]) -> String {
 }
 
 /// Whether the user can authenticate only with a certificate.
-pub fn has_no_password(user: &StoredUser) -> bool {
+pub(crate) fn has_no_password(user: &StoredUser) -> bool {
     user.options.is_some_and(|options| options.no_password)
 }
 
@@ -459,13 +471,13 @@ fn find_role(user: &StoredUser, role: &[u8]) -> Result<usize, usize> {
 }
 
 /// Encodes a hash for the `hashed_password` field of a request.
-pub fn encode_hash(hash: impl AsRef<[u8]>) -> String {
+pub(crate) fn encode_hash(hash: impl AsRef<[u8]>) -> String {
     BASE64_STANDARD.encode(hash)
 }
 
 /// Decodes the `hashed_password` field as Go does, which skips line breaks and ignores the unused
 /// bits of the last character.
-pub fn decode_hash(text: &str) -> Result<Bytes, AuthError> {
+pub(crate) fn decode_hash(text: &str) -> Result<Bytes, AuthError> {
     const LENIENT: GeneralPurpose = GeneralPurpose::new(
         &base64::alphabet::STANDARD,
         PAD.with_decode_allow_trailing_bits(true),

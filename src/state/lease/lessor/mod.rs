@@ -286,7 +286,7 @@ impl Lessor {
 
     /// Renews leases for the leader of `term`, which need not have called [`Lessor::lead`] yet.
     /// Returns `None` if this member has led a later term.
-    pub(crate) fn renew_in_term(
+    pub fn renew_in_term(
         &self,
         term: u64,
         ids: &[i64],

@@ -269,13 +269,13 @@ fn a_new_leader_renews_every_lease_before_it_restarts_the_countdowns() {
         }))
     };
     assert_eq!(lessor.standing(2, 1, at(50.0)), live(10));
-    let renewals = lessor.renew_all(2, &[1, 3], at(50.0)).unwrap();
+    let renewals = lessor.renew_in_term(2, &[1, 3], || at(50.0)).unwrap();
     assert_eq!(renewals, [renewed(10), Renewal::NotFound]);
     assert_eq!(lessor.standing(2, 1, at(70.0)), live(10));
     lessor.lead(2, at(70.0));
     assert!(lessor.expired(at(80.9), 9).is_empty());
     assert_eq!(lessor.expired(at(81.0), 9), [1, 2]);
-    assert_eq!(lessor.renew_all(1, &[1], at(81.0)), None);
+    assert_eq!(lessor.renew_in_term(1, &[1], || at(81.0)), None);
 }
 
 #[test]
@@ -286,18 +286,27 @@ fn a_checkpoint_of_an_earlier_term_does_not_shorten_a_renewed_lease() {
     };
     for leads_first in [false, true] {
         let lessor = lessor([(1, 350)]);
-        assert_eq!(lessor.renew_all(2, &[1], at(0.0)).unwrap(), [must_clear]);
+        assert_eq!(
+            lessor.renew_in_term(2, &[1], || at(0.0)).unwrap(),
+            [must_clear]
+        );
         lessor.checkpoint(1, 45, 1);
         if leads_first {
             lessor.lead(2, at(0.0));
         }
-        lessor.cleared(2, [1], at(1.0));
+        lessor.record_cleared(2, [1], || at(1.0));
         lessor.lead(2, at(0.0));
         assert_eq!(lessor.ttl(1, 11.0), Some((340, 350)));
         // The clearing is not applied yet, but one is enough.
-        assert_eq!(lessor.renew_all(2, &[1], at(12.0)).unwrap(), [renewed(350)]);
+        assert_eq!(
+            lessor.renew_in_term(2, &[1], || at(12.0)).unwrap(),
+            [renewed(350)]
+        );
         assert_eq!(lessor.due_checkpoints(at(313.0), 9).remaining.len(), 1);
-        assert_eq!(lessor.renew_all(2, &[1], at(314.0)).unwrap(), [must_clear]);
+        assert_eq!(
+            lessor.renew_in_term(2, &[1], || at(314.0)).unwrap(),
+            [must_clear]
+        );
     }
 }
 

@@ -69,9 +69,6 @@ pub enum Start {
 /// The entry that counts as applied in a new cluster's first state.
 pub const FIRST_ENTRY: LogId = LogId { index: 1, term: 1 };
 
-#[doc(hidden)]
-pub const FIRST_APPLIED: (u64, u64) = (FIRST_ENTRY.index, FIRST_ENTRY.term);
-
 impl Identity {
     /// The identity stored in `engine`, or `None` before bootstrap.
     pub fn load(engine: &Engine) -> Result<Option<Identity>, StorageError> {

@@ -331,7 +331,7 @@ fn bootstrap(size: usize, start: members::Start) -> Fixture {
 #[test]
 fn a_new_clusters_first_state_is_applied() {
     let mut fixture = pair();
-    assert_eq!(fixture.machine.applied(), members::FIRST_APPLIED);
+    assert_eq!(fixture.machine.last_applied(), members::FIRST_ENTRY);
     let conf = Conf {
         voters: vec![1, 2],
         learners: Vec::new(),
@@ -360,7 +360,7 @@ fn a_new_clusters_first_state_is_applied() {
 #[test]
 fn a_joining_member_has_no_configuration_before_its_snapshot() {
     let fixture = bootstrap(2, members::Start::Joining);
-    assert_eq!(fixture.machine.applied(), (0, 0));
+    assert_eq!(fixture.machine.last_applied(), (0, 0).into());
     assert_eq!(fixture.machine.conf(), Conf::default());
     assert_eq!(ids(&fixture.machine.published().members()), [1, 2]);
 }
@@ -588,7 +588,7 @@ fn the_apply_thread_reads_little_for_a_reply_and_nothing_without_a_client() {
     // The reply shows the state within the transaction, even after later changes.
     fixture.run(delete("k1")).unwrap();
     fixture.compact(fixture.store.revision());
-    fixture.engine.compact_all();
+    fixture.engine.rewrite_all();
     report.complete(&mut reply).unwrap();
     let Reply::Txn(reply) = reply else {
         panic!("{reply:?}");
@@ -771,7 +771,7 @@ fn a_quota_needs_every_member_and_locks_out_earlier_releases() {
 #[test]
 fn an_import_keeps_a_downgrade_that_etcd_has_begun() {
     let imported = ImportedCluster {
-        applied: (5, 1),
+        applied: (5, 1).into(),
         members: vec![member(1, "http://a:1")],
         downgrade: Some(Version::FIRST),
         ..ImportedCluster::default()

@@ -19,7 +19,7 @@ pub(crate) fn read_revision(state: &impl Lookup, name: &[u8]) -> Result<Option<i
 }
 
 /// Records the index and term of the last applied entry.
-pub fn put_applied(batch: &mut Batch, index: u64, term: u64) {
+pub(crate) fn put_applied(batch: &mut Batch, index: u64, term: u64) {
     let applied = u128::from(index) << 64 | u128::from(term);
     batch.put(Column::Meta, APPLIED, &applied.to_be_bytes());
 }

@@ -119,5 +119,5 @@ fn no_deletion_writes_more_than_the_bound_for_all_keys() {
     let size = fixture.store.deletion_size(&everything).unwrap();
 
     // This is the least that a store with these keys could measure.
-    assert!(fixture.store.deletion_bytes_of_all(size.bytes) >= size.written_bytes);
+    assert!(fixture.store.max_deletion_bytes(size.bytes) >= size.written_bytes);
 }

@@ -246,7 +246,7 @@ fn readers_see_one_state_or_the_other_while_one_is_installed() {
             source.engine.checkpoint(&incoming).unwrap();
             let next = target.engine.open_next(&incoming).unwrap();
             target.writer.switch(next).unwrap();
-            assert_eq!(target.writer.applied(), source.writer.applied());
+            assert_eq!(target.writer.last_applied(), source.writer.last_applied());
             for _ in 0..5 {
                 revision += 1;
                 for each in [&mut source, &mut target] {

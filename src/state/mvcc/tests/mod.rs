@@ -84,7 +84,7 @@ impl Fixture {
     }
 
     fn commit(&mut self) {
-        let (index, term) = self.writer.applied();
+        let crate::state::log_id::LogId { index, term } = self.writer.last_applied();
         self.writer.commit(index + 1, term.max(1)).unwrap();
     }
 

@@ -331,10 +331,10 @@ impl Pair {
 
     fn commit(&mut self) {
         let writer = &mut self.fixture.as_mut().expect("open").writer;
-        let (index, _) = writer.applied();
+        let index = writer.last_applied().index;
         let events = writer.commit(index + 1, 3).unwrap();
         assert!(writer.is_clean() && writer.staged_bytes() == 0);
-        assert_eq!(writer.applied(), (index + 1, 3));
+        assert_eq!(writer.last_applied(), (index + 1, 3).into());
         let view = self.fixture().store.view_with_history().unwrap();
         for (position, request, expected) in self.command_reads.drain(..) {
             let go_on = &mut |_| ControlFlow::Continue(());
@@ -359,7 +359,7 @@ impl Pair {
         self.check_views();
         self.command_reads.clear();
         let fixture = self.fixture.take().expect("open").crash();
-        let (index, _) = fixture.writer.applied();
+        let index = fixture.writer.last_applied().index;
         self.model = self.commits[&index].clone();
         self.committed = self.model.clone();
         self.fixture = Some(fixture);

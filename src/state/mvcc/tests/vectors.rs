@@ -194,7 +194,7 @@ fn compaction_clears_the_marks_of_deleted_keys_and_the_log() {
     assert_eq!(rows(&fixture, Column::Deleted), 2 * 19);
     fixture.compact(22);
     assert_eq!(rows(&fixture, Column::Deleted), 0);
-    fixture.engine.compact_all();
+    fixture.engine.rewrite_all();
     assert_eq!(rows(&fixture, Column::Log), 20 + 1);
     assert_eq!(fixture.store.compaction_finished_revision(), 22);
     let fixture = fixture.reopen();
@@ -287,5 +287,5 @@ fn meta_rows_commit_with_the_changes() {
     fixture.writer.delete_meta(b"lease/1");
     fixture.writer.commit(8, 2).unwrap();
     assert_eq!(row(&fixture), None);
-    assert_eq!(fixture.reopen().writer.applied(), (8, 2));
+    assert_eq!(fixture.reopen().writer.last_applied(), (8, 2).into());
 }

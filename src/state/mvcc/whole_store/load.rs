@@ -16,7 +16,7 @@ use crate::state::storage::{Batch, Bulk, Column, Engine, StorageError, keys};
 const ORDERED: &[Column] = &[Column::Log, Column::Values];
 
 /// Builds the key space in an empty engine.
-pub struct Loader<'e> {
+pub(crate) struct Loader<'e> {
     engine: &'e Engine,
     compacted_revision: i64,
     bumped_revision: Option<i64>,
@@ -25,7 +25,7 @@ pub struct Loader<'e> {
 
 /// The state of a key before a change.
 #[derive(Clone, Copy, Debug)]
-pub struct Earlier<'a> {
+pub(crate) struct Earlier<'a> {
     /// The key's previous change.
     pub change: Change<'a>,
     /// The key's record as it was just before the main revision of `change`.
@@ -34,7 +34,7 @@ pub struct Earlier<'a> {
 
 impl<'e> Loader<'e> {
     /// `compacted_revision` is -1 if nothing was ever compacted.
-    pub fn new(engine: &'e Engine, compacted_revision: i64) -> Loader<'e> {
+    pub(crate) fn new(engine: &'e Engine, compacted_revision: i64) -> Loader<'e> {
         Loader {
             engine,
             compacted_revision,
@@ -45,7 +45,7 @@ impl<'e> Loader<'e> {
 
     /// Creates a loader that requires [`Loader::last`] to be called in key order. Such a loader
     /// does not have to sort the values in a temporary file.
-    pub fn for_sorted_keys(engine: &'e Engine, compacted_revision: i64) -> Loader<'e> {
+    pub(crate) fn for_sorted_keys(engine: &'e Engine, compacted_revision: i64) -> Loader<'e> {
         Loader {
             engine,
             compacted_revision,
@@ -56,7 +56,7 @@ impl<'e> Loader<'e> {
 
     /// Adds a change to the history. Calls must be in revision order. Changes before the compacted
     /// revision get no log row.
-    pub fn log(
+    pub(crate) fn log(
         &mut self,
         found: &FoundChange<'_>,
         earlier: Option<Earlier<'_>>,
@@ -122,7 +122,7 @@ impl<'e> Loader<'e> {
 
     /// Records the last change of a key. Keys may come in any order, unless the loader was created
     /// with `for_sorted_keys`.
-    pub fn last(&mut self, found: &FoundChange<'_>) -> Result<(), StorageError> {
+    pub(crate) fn last(&mut self, found: &FoundChange<'_>) -> Result<(), StorageError> {
         let (change, key) = (found.change, found.user_key);
         if !change.is_tombstone {
             let stored = self.stored(change)?;
@@ -142,7 +142,7 @@ impl<'e> Loader<'e> {
     /// Records the bump row
     /// ([`Changes::bumped_revision`](crate::state::mvcc::Changes::bumped_revision)). No change may
     /// have this revision.
-    pub fn bump_row(&mut self, revision: i64) {
+    pub(crate) fn bump_row(&mut self, revision: i64) {
         assert!((FIRST_MAIN..=self.compacted_revision).contains(&revision));
         self.bumped_revision = Some(revision);
     }
@@ -165,7 +165,7 @@ impl<'e> Loader<'e> {
     }
 
     /// Sets the store's revision and makes all loaded rows durable.
-    pub fn finish(self, revision: i64) -> Result<(), StorageError> {
+    pub(crate) fn finish(self, revision: i64) -> Result<(), StorageError> {
         assert!(revision >= self.compacted_revision.max(FIRST_MAIN));
         self.rows.finish()?;
         let mut batch = Batch::new();

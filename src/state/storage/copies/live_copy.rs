@@ -88,7 +88,7 @@ impl Drop for Hold {
 }
 
 /// An unopened state whose manifest refers to a missing or truncated file, or is torn.
-pub struct IncompleteState {
+pub(crate) struct IncompleteState {
     dir: PathBuf,
     /// `None` if the manifest is torn.
     lacking: Option<String>,
@@ -104,7 +104,7 @@ impl IncompleteState {
     /// Checks the state for missing files and a torn manifest. Call this before [`Engine::open`],
     /// which may overlook a missing file and which replaces the manifest. Fails if the manifest is
     /// damaged.
-    pub fn find(state_dir: &Path) -> Result<Option<IncompleteState>, OpenError> {
+    pub(crate) fn find(state_dir: &Path) -> Result<Option<IncompleteState>, OpenError> {
         let dir = StateDirs::find(state_dir)?.current();
         IncompleteState::find_in(&dir).map_err(|error| match error.kind() {
             io::ErrorKind::Other => refused(&dir, error.to_string()),
@@ -147,7 +147,7 @@ impl IncompleteState {
     /// Rolls the state back to the last point for which all files are present. First, `is_enough`
     /// inspects a read-only engine at that point. If it returns false, this call fails and changes
     /// nothing.
-    pub fn roll_back(
+    pub(crate) fn roll_back(
         &self,
         is_enough: impl FnOnce(&Engine) -> Result<bool, StorageError>,
     ) -> Result<(), OpenError> {
@@ -195,7 +195,7 @@ impl IncompleteState {
         Ok(())
     }
 
-    pub fn refusal(&self, way_out: &str) -> OpenError {
+    pub(crate) fn refusal(&self, way_out: &str) -> OpenError {
         let finding = match &self.lacking {
             Some(file) => format!("the file {file} is missing or too short"),
             None => "a power loss has torn the store's last write".to_owned(),
@@ -276,7 +276,7 @@ mod tests {
             let engine = open(&dir);
             flush(&engine, 1);
             flush(&engine, 2);
-            engine.compact_all();
+            engine.rewrite_all();
             flush(&engine, 3);
             drop(engine);
             assert!(IncompleteState::find(&dir).unwrap().is_none());
@@ -386,7 +386,7 @@ mod tests {
         let listed = file_sizes(dir.path()).unwrap();
         let are_present = || listed.keys().all(|name| dir.path().join(name).exists());
         flush(&engine, 2);
-        engine.compact_all();
+        engine.rewrite_all();
         assert!(are_present());
         drop(hold);
         assert!(!are_present());

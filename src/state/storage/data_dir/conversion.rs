@@ -35,7 +35,7 @@ const READY_LOG: &str = "wal.converted";
 const DECIDED: &str = "stele data directory, being converted for etcd\n";
 
 /// A conversion in step 1. Dropping it before [`Conversion::commit`] removes the new files.
-pub struct Conversion {
+pub(crate) struct Conversion {
     dir: DataDir,
     wal_dir: PathBuf,
     is_decided: bool,
@@ -43,7 +43,7 @@ pub struct Conversion {
 
 impl Conversion {
     /// Completes a conversion that was interrupted after step 2. Returns whether there was one.
-    pub fn resume(path: &Path, wal_dir: Option<&Path>) -> Result<bool, OpenError> {
+    pub(crate) fn resume(path: &Path, wal_dir: Option<&Path>) -> Result<bool, OpenError> {
         let _lock = lock(path, path)?;
         if !is_decided(path)? {
             return Ok(false);
@@ -66,7 +66,7 @@ impl Conversion {
     }
 
     /// Locks stele's directory `path`. Changes nothing.
-    pub fn begin(path: &Path, wal_dir: Option<&Path>) -> Result<Conversion, OpenError> {
+    pub(crate) fn begin(path: &Path, wal_dir: Option<&Path>) -> Result<Conversion, OpenError> {
         let dir = look_into(path)?;
         if read_format(path)?.is_some() || replacement::is_pending(path)? {
             let problem = "its import or upgrade is not complete; start the server on it once";
@@ -79,29 +79,29 @@ impl Conversion {
         })
     }
 
-    pub fn old_dir(&self) -> &DataDir {
+    pub(crate) fn old_dir(&self) -> &DataDir {
         &self.dir
     }
 
-    pub fn old_wal_dir(&self) -> &Path {
+    pub(crate) fn old_wal_dir(&self) -> &Path {
         &self.wal_dir
     }
 
     /// The folder for the database and the `.snap` file.
-    pub fn new_snap_dir(&self) -> PathBuf {
+    pub(crate) fn new_snap_dir(&self) -> PathBuf {
         self.dir.member_dir().join(NEW_FILES)
     }
 
-    pub fn new_database(&self) -> PathBuf {
+    pub(crate) fn new_database(&self) -> PathBuf {
         self.new_snap_dir().join("db")
     }
 
-    pub fn new_wal_dir(&self) -> PathBuf {
+    pub(crate) fn new_wal_dir(&self) -> PathBuf {
         self.wal_dir.join(NEW_LOG)
     }
 
     /// Removes the files of an interrupted attempt, and creates the folders for the new files.
-    pub fn prepare(&self) -> Result<(), OpenError> {
+    pub(crate) fn prepare(&self) -> Result<(), OpenError> {
         remove_new_files(self.dir.path(), &self.wal_dir)?;
         // The new files may need this space. If the conversion fails, the next start takes it again.
         for dir in [&self.dir.snap_dir(), &self.wal_dir] {
@@ -115,7 +115,7 @@ impl Conversion {
     }
 
     /// Switches to the new files, which must be synced and closed. stele's must be closed too.
-    pub fn commit(mut self) -> Result<(), OpenError> {
+    pub(crate) fn commit(mut self) -> Result<(), OpenError> {
         for dir in [self.new_snap_dir(), self.new_wal_dir()] {
             for name in names_in(&dir)? {
                 self.give_to_owner(&dir.join(name))?;

@@ -31,12 +31,11 @@ mod upgrade;
 
 use std::fs::{self, File};
 use std::io;
-use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 
 use super::OpenError;
 use super::disk::BALLAST_FOLDER;
-pub use conversion::Conversion;
+pub(crate) use conversion::Conversion;
 pub(crate) use damaged::DamagedDir;
 pub(super) use files::refused;
 pub(super) use files::write_durably;
@@ -45,9 +44,9 @@ pub(crate) use files::{create_dir_durably, parent_of, remove_dir, rename_durably
 use kept::KeptLock;
 pub(crate) use location::DirLocation;
 pub(crate) use marker_files::{MarkerFile, MarkerFiles};
-pub use replacement::Replacement;
+pub(crate) use replacement::Replacement;
 pub(crate) use reserves::MemberReserves;
-pub use restoring::NewDataDir;
+pub(crate) use restoring::NewDataDir;
 pub(super) use state_dirs::StateDirs;
 
 /// The format that this program writes. It also opens every earlier one.
@@ -96,7 +95,7 @@ const NO_FORMAT: &str = "it holds data without the file that names its format";
 
 /// Whose data a directory holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DirContent {
+pub(crate) enum DirContent {
     Empty,
     Etcd,
     Stele,
@@ -108,7 +107,7 @@ impl DirContent {
     /// # Errors
     /// Fails if the directory holds another program's data, a newer format, or a mixture of
     /// layouts.
-    pub fn of(path: &Path) -> Result<DirContent, OpenError> {
+    pub(crate) fn of(path: &Path) -> Result<DirContent, OpenError> {
         let member = path.join(MEMBER);
         if upgrade::is_due(path)? || replacement::is_half_switched(path)? {
             return Ok(DirContent::Stele);
@@ -146,7 +145,7 @@ impl DirContent {
 }
 
 /// The path of etcd's database in the data directory `path`.
-pub fn etcd_database(path: &Path) -> PathBuf {
+pub(crate) fn etcd_database(path: &Path) -> PathBuf {
     path.join(MEMBER).join(DATABASE)
 }
 
@@ -176,7 +175,7 @@ fn has_state(path: &Path) -> Result<bool, OpenError> {
 
 /// A data directory that this process has locked but not modified yet.
 #[derive(Debug)]
-pub struct LockedDir {
+pub(crate) struct LockedDir {
     path: PathBuf,
     content: DirContent,
     /// Locks the directory itself, because `member/` may be missing or get replaced.
@@ -187,7 +186,7 @@ pub struct LockedDir {
 
 impl LockedDir {
     /// Locks `path`, and creates it with mode 0700 if it is missing.
-    pub fn new(path: &Path) -> Result<LockedDir, OpenError> {
+    pub(crate) fn new(path: &Path) -> Result<LockedDir, OpenError> {
         create_dir_durably(path).map_err(at(path))?;
         Ok(LockedDir {
             lock: lock(path, path)?,
@@ -197,11 +196,11 @@ impl LockedDir {
         })
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    pub fn content(&self) -> DirContent {
+    pub(crate) fn content(&self) -> DirContent {
         self.content
     }
 
@@ -212,7 +211,7 @@ impl LockedDir {
 
     /// Opens the directory for a server. `wal_dir` is the value of `--wal-dir`. Creates the layout,
     /// or completes an upgrade or an import.
-    pub fn open(self, wal_dir: Option<&Path>) -> Result<DataDir, OpenError> {
+    pub(crate) fn open(self, wal_dir: Option<&Path>) -> Result<DataDir, OpenError> {
         upgrade::check_log(&self.path, wal_dir)?;
         let dir = self.open_state()?;
         upgrade::move_log(dir.path(), wal_dir)?;
@@ -235,7 +234,7 @@ impl LockedDir {
         Ok(DataDir {
             state_dir: member.join(STATE),
             pinned_wal_dir: None,
-            reserves: AssertUnwindSafe::default(),
+            reserves: MemberReserves::default(),
             _lock: Some(lock_file(path, &etcd_database(path))?),
             root: self,
         })
@@ -247,8 +246,7 @@ impl LockedDir {
 pub struct DataDir {
     state_dir: PathBuf,
     pinned_wal_dir: Option<PathBuf>,
-    /// This public type is unwind safe. A panic cannot leave the counters half updated.
-    reserves: AssertUnwindSafe<MemberReserves>,
+    reserves: MemberReserves,
     /// The file lock that etcd also takes. Unlike the directory lock, it works across NFS clients.
     _lock: Option<File>,
     root: LockedDir,
@@ -333,7 +331,7 @@ pub fn open_data_dir(path: &Path) -> Result<DataDir, OpenError> {
 
 /// Opens an existing data directory of any format for reading, and locks it so that no server can
 /// start on it.
-pub fn look_into(path: &Path) -> Result<DataDir, OpenError> {
+pub(crate) fn look_into(path: &Path) -> Result<DataDir, OpenError> {
     fs::metadata(path).map_err(at(path))?;
     let root = LockedDir::new(path)?;
     if root.content != DirContent::Stele {
@@ -350,7 +348,7 @@ pub fn look_into(path: &Path) -> Result<DataDir, OpenError> {
     Ok(DataDir {
         state_dir,
         pinned_wal_dir: None,
-        reserves: AssertUnwindSafe::default(),
+        reserves: MemberReserves::default(),
         // A copied directory may lack the lock file.
         _lock: exists(&locked)?.then(|| lock(path, &locked)).transpose()?,
         root,

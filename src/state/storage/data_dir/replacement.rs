@@ -43,7 +43,7 @@ struct Switch {
 }
 
 /// An import under way. Dropping it before [`Replacement::commit`] removes the new files.
-pub struct Replacement<'d> {
+pub(crate) struct Replacement<'d> {
     dir: &'d mut LockedDir,
     /// etcd's database file. We lock it in the same way as etcd does. The commit takes it.
     database: Option<File>,
@@ -54,7 +54,7 @@ pub struct Replacement<'d> {
 
 impl<'d> Replacement<'d> {
     /// Locks etcd's database. Changes nothing.
-    pub fn begin(dir: &'d mut LockedDir, wal_dir: Option<&Path>) -> Result<Self, OpenError> {
+    pub(crate) fn begin(dir: &'d mut LockedDir, wal_dir: Option<&Path>) -> Result<Self, OpenError> {
         let path = dir.path();
         let database = match exists(&etcd_database(path))? {
             true => lock_file(path, &etcd_database(path))?,
@@ -82,17 +82,17 @@ impl<'d> Replacement<'d> {
     }
 
     /// etcd's database file, or the folder `member` if that file is missing.
-    pub fn old_database(&self) -> &File {
+    pub(crate) fn old_database(&self) -> &File {
         self.database
             .as_ref()
             .expect("only the commit takes the file")
     }
 
-    pub fn old_snap_dir(&self) -> PathBuf {
+    pub(crate) fn old_snap_dir(&self) -> PathBuf {
         self.dir.path.join(MEMBER).join(SNAP)
     }
 
-    pub fn old_wal_dir(&self) -> &Path {
+    pub(crate) fn old_wal_dir(&self) -> &Path {
         &self.old_wal_dir
     }
 
@@ -101,16 +101,16 @@ impl<'d> Replacement<'d> {
         self.dir.path.join(MEMBER).join(WAL)
     }
 
-    pub fn new_state_dir(&self) -> PathBuf {
+    pub(crate) fn new_state_dir(&self) -> PathBuf {
         self.dir.path.join(IMPORTING).join(STATE)
     }
 
-    pub fn new_wal_dir(&self) -> &Path {
+    pub(crate) fn new_wal_dir(&self) -> &Path {
         &self.new_wal_dir
     }
 
     /// Removes the files of any interrupted import, then creates the new member's folder.
-    pub fn prepare(&self) -> Result<(), OpenError> {
+    pub(crate) fn prepare(&self) -> Result<(), OpenError> {
         self.remove_new_files()?;
         let new = self.dir.path.join(IMPORTING);
         create_layout(&new).map_err(at(&new))
@@ -118,12 +118,8 @@ impl<'d> Replacement<'d> {
 
     /// Switches to the new files, which must be durable and closed.
     /// [`LockedDir::open`] does the remaining steps.
-    pub fn commit(self, keeps_files: bool) -> Result<(), OpenError> {
-        self.commit_holding(keeps_files, ())
-    }
-
-    /// Like [`Replacement::commit`]. `open_files` owns etcd's other open files and their locks.
-    pub(crate) fn commit_holding(
+    /// `open_files` owns etcd's other open files and their locks.
+    pub(crate) fn commit(
         mut self,
         keeps_files: bool,
         open_files: impl Sized,

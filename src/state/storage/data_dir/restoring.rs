@@ -17,7 +17,7 @@ pub(super) const RESTORING: &str = "restoring";
 /// A restore in progress. Dropping it before [`NewDataDir::finish`] removes everything that was
 /// written.
 #[derive(Debug)]
-pub struct NewDataDir {
+pub(crate) struct NewDataDir {
     path: PathBuf,
     /// True if this restore created the directory.
     is_created: bool,
@@ -27,7 +27,7 @@ pub struct NewDataDir {
 impl NewDataDir {
     /// Whether the directory is missing or empty. Leftovers of an interrupted restore are ignored,
     /// and so are etcd's old files that an import has kept.
-    pub fn is_free(path: &Path) -> Result<bool, OpenError> {
+    pub(crate) fn is_free(path: &Path) -> Result<bool, OpenError> {
         Ok(names_in(path)?
             .iter()
             .all(|name| name == RESTORING || name.starts_with(KEPT)))
@@ -35,7 +35,7 @@ impl NewDataDir {
 
     /// # Errors
     /// [`OpenError::Refused`] if the directory is in use or not [free](NewDataDir::is_free).
-    pub fn begin(path: &Path) -> Result<NewDataDir, OpenError> {
+    pub(crate) fn begin(path: &Path) -> Result<NewDataDir, OpenError> {
         let is_created = !path.exists();
         create_dir_durably(path).map_err(at(path))?;
         let lock = lock(path, path)?;
@@ -65,12 +65,12 @@ impl NewDataDir {
 
     /// The directory in which to build the state. Close the engine before calling
     /// [`NewDataDir::finish`].
-    pub fn state_dir(&self) -> PathBuf {
+    pub(crate) fn state_dir(&self) -> PathBuf {
         self.path.join(RESTORING).join(STATE)
     }
 
     /// Completes the restore by durably renaming `restoring/` to `member/`.
-    pub fn finish(self) -> io::Result<()> {
+    pub(crate) fn finish(self) -> io::Result<()> {
         rename_durably(&self.path.join(RESTORING), &self.path.join(MEMBER))
     }
 }

@@ -214,7 +214,7 @@ fn the_imported_log_ends_up_in_the_wal_dir() {
         let files = Replacement::begin(&mut dir, Some(&wal_dir)).unwrap();
         files.prepare().unwrap();
         fs::create_dir_all(files.new_wal_dir().join("new.wal")).unwrap();
-        files.commit(false).unwrap();
+        files.commit(false, ()).unwrap();
         drop(dir);
         let open = |wal_dir| LockedDir::new(&path).unwrap().open(Some(wal_dir));
         assert!(is_link || open(&wrong).is_err());

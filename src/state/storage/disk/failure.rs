@@ -80,7 +80,7 @@ pub(crate) struct DiskFailure {
 }
 
 impl DiskFailure {
-    /// RocksDB's C API gives an error only as text, and so does the released `StorageError`.
+    /// RocksDB's C API gives an error only as text, and so does `StorageError::Files`.
     pub(in crate::state::storage) fn parse(text: &str) -> DiskFailure {
         let mut names =
             text.rsplit(|letter: char| !letter.is_ascii_alphanumeric() && letter != '.');

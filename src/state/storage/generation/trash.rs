@@ -88,7 +88,7 @@ mod tests {
             put(engine, Column::Values, b"key", &value);
             engine.flush().unwrap();
         }
-        engine.compact_all();
+        engine.rewrite_all();
     }
 
     fn has_trash(dir: &Path) -> bool {

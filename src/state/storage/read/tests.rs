@@ -66,7 +66,7 @@ fn a_queue_costs_the_same_at_any_age_and_its_reads_start_no_flush() {
             let value: [u8; 100] = rand::random();
             put(&engine, Column::Current, &other.to_be_bytes(), &value);
         }
-        engine.compact_all();
+        engine.rewrite_all();
         let files = files_of(&engine, Column::Current);
         for round in 0..300 {
             let rows = rows_touched(|| pass_items(&engine, round, stride));
@@ -122,7 +122,7 @@ fn long_lists_among_scattered_deletions_become_cheap_again() {
     let engine = open(dir.path());
     let keys: Vec<_> = (0..15_000).map(item).collect();
     write(&engine, &keys, Some(b""));
-    engine.compact_all();
+    engine.rewrite_all();
     let dead = keys.chunks(3).flat_map(|three| &three[1..]);
     write(&engine, &Vec::from_iter(dead.cloned()), None);
     let cost = || rows_touched(|| assert_eq!(items(&engine).len(), 5000));

@@ -14,6 +14,12 @@ use tempfile::TempDir;
 use super::options::Memory;
 use super::*;
 
+impl Engine {
+    pub(crate) fn rewrite_all(&self) {
+        self.rewrite(RewriteScope::All, u64::MAX).unwrap();
+    }
+}
+
 /// An engine in a temporary directory.
 pub(crate) struct TempEngine {
     engine: Arc<Engine>,
@@ -320,7 +326,7 @@ fn a_snapshot_outlives_changes_and_its_engine() {
     put(&engine, Column::Current, b"key", b"old");
     let snapshot = engine.generation().snapshot();
     put(&engine, Column::Current, b"key", b"new");
-    engine.compact_all();
+    engine.rewrite_all();
     drop(engine);
     let value = snapshot.get(Column::Current, b"key").unwrap().unwrap();
     assert_eq!(&*value, b"old");
@@ -341,14 +347,14 @@ fn sizes_follow_what_is_written_and_removed() {
     engine.flush().unwrap();
     assert_eq!(engine.total_bytes() / MIB, 8);
     assert!(engine.live_bytes(0) <= engine.total_bytes());
-    engine.compact_all();
+    engine.rewrite_all();
 
     // The log has a single file. One of its rows is outside the range, so the file is kept.
     let generation = engine.generation();
     generation.drop_log_after_flush(&keys::log(6, u32::MAX));
     engine.flush().unwrap();
     assert!(engine.total_bytes() >= 8 * MIB);
-    engine.compact_all();
+    engine.rewrite_all();
     assert_eq!(engine.total_bytes() / MIB, 1);
     assert!(engine.get(Column::Log, &keys::log(7, 0)).unwrap().is_some());
 
@@ -377,7 +383,7 @@ fn overwritten_large_values_are_counted_and_their_space_comes_back() {
         engine.flush().unwrap();
     }
     assert_eq!(engine.total_bytes() / MIB, 24);
-    engine.compact_all();
+    engine.rewrite_all();
     let (total_bytes, live_bytes) = (engine.total_bytes(), engine.live_bytes(0));
     assert!((8 * MIB..9 * MIB).contains(&total_bytes), "{total_bytes}");
     assert!((8 * MIB..9 * MIB).contains(&live_bytes), "{live_bytes}");
@@ -420,7 +426,7 @@ fn log_files_are_rewritten_after_a_read_only_if_it_kept_dead_rows() {
     let mut batch = Batch::new();
     batch.delete_range(Column::Log, &keys::log(1, 0), &keys::log(5, 0));
     engine.write(batch).unwrap();
-    engine.compact_all();
+    engine.rewrite_all();
     put(&engine, Column::Meta, b"later", b"");
     assert!(engine.stats().table_bytes > 4 << 20);
     drop(read);
@@ -469,11 +475,11 @@ fn a_closed_engine_stops_compacting() {
         put(&engine, Column::Log, &[key], &value);
     }
     std::thread::scope(|scope| {
-        let is_compacting = scope.spawn(|| engine.compact_all());
+        let is_compacting = scope.spawn(|| drop(engine.rewrite(RewriteScope::All, u64::MAX)));
         engine.flush().unwrap();
         engine.close();
         // After `close`, neither a running compaction nor a new one blocks.
-        engine.compact_all();
+        drop(engine.rewrite(RewriteScope::All, u64::MAX));
         is_compacting.join().unwrap();
     });
     assert!(engine.get(Column::Log, &[63]).unwrap().is_some());
@@ -561,7 +567,7 @@ fn a_lookup_reads_only_a_small_part_of_a_large_filter() {
         engine.write(batch).unwrap();
     }
     engine.flush().unwrap();
-    engine.compact_all();
+    engine.rewrite_all();
     let bytes = bytes_read(|| {
         for key in 0..100 {
             let absent = (2 * key * (KEYS / 100) + 1).to_be_bytes();
@@ -606,11 +612,11 @@ fn only_an_earlier_reader_keeps_compacted_history_from_a_rewrite() {
 
     let earlier = generation.snapshot_with_log();
     generation.drop_log_after_flush(&keys::log(1, u32::MAX));
-    engine.compact_all();
+    engine.rewrite_all();
     assert!(earlier.get(Column::Log, &key).unwrap().is_some());
 
     let _later = generation.snapshot_with_log();
     drop(earlier);
-    engine.compact_all();
+    engine.rewrite_all();
     assert!(engine.get(Column::Log, &key).unwrap().is_none());
 }

@@ -5,7 +5,6 @@ mod bursts;
 mod denials;
 mod limits;
 mod neighbours;
-mod other_history;
 mod progress;
 mod read_errors;
 mod schedules;

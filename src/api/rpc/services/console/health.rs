@@ -12,7 +12,6 @@ use crate::api::rpc::access::{Call, Right};
 use crate::api::rpc::timing::request_totals;
 use crate::cluster::peers::requests::PeerState;
 use crate::proto::console::{HealthRequest, HealthResponse, MemberHealth};
-use crate::proto::damage::{DamageRequest, DamageResponse};
 use crate::proto::etcdserverpb::Member;
 
 /// A peer that takes longer than this counts as unreachable. Equals the default election timeout.
@@ -36,18 +35,6 @@ impl ConsoleService {
         })
     }
 
-    pub(crate) async fn damage(&self, call: Call<DamageRequest>) -> Result<DamageResponse> {
-        self.require(Right::User, &call.caller).await?;
-        let all = self.cluster.published.members().to_vec();
-        let asking = all
-            .into_iter()
-            .map(|member| async move { self.is_damaged(&member).await.then_some(member.id) });
-        let damaged_ids = join_all(asking).await.into_iter().flatten().collect();
-        Ok(DamageResponse {
-            members: damaged_ids,
-        })
-    }
-
     /// Returns false for a peer that does not answer, which [`Self::health`] reports as unreachable.
     async fn is_damaged(&self, member: &Member) -> bool {
         if member.id == self.cluster.header.member_id {
@@ -61,23 +48,31 @@ impl ConsoleService {
         }
     }
 
-    async fn probe(&self, member: Member) -> MemberHealth {
+    /// `None` for a peer that is unreachable, and 0 for one that does not tell.
+    async fn applied_index(&self, id: u64) -> Option<u64> {
         let cluster = &self.cluster;
-        let (is_reachable, applied_index) = if member.id == cluster.header.member_id {
-            (true, cluster.consensus.status().applied_index)
-        } else {
-            match timeout(PEER_TIMEOUT, cluster.peers.applied_index(member.id)).await {
-                Ok(Ok(index)) => (true, index),
-                // A peer on an earlier release does not implement this call, but it is reachable.
-                Ok(Err(status)) => (status.code() == Code::Unimplemented, 0),
-                Err(_) => (false, 0),
-            }
-        };
+        if id == cluster.header.member_id {
+            return Some(cluster.consensus.status().applied_index);
+        }
+        match timeout(PEER_TIMEOUT, cluster.peers.applied_index(id))
+            .await
+            .ok()?
+        {
+            Ok(index) => Some(index),
+            // etcd lacks this call.
+            Err(status) => (status.code() == Code::Unimplemented).then_some(0),
+        }
+    }
+
+    async fn probe(&self, member: Member) -> MemberHealth {
+        let (applied_index, is_damaged) =
+            tokio::join!(self.applied_index(member.id), self.is_damaged(&member));
         MemberHealth {
-            runs_etcd: cluster.peers.etcd_link(member.id).is_some(),
+            runs_etcd: self.cluster.peers.etcd_link(member.id).is_some(),
             member: Some(member),
-            is_reachable,
-            applied_index,
+            is_reachable: applied_index.is_some(),
+            applied_index: applied_index.unwrap_or(0),
+            is_damaged,
         }
     }
 }

@@ -72,7 +72,7 @@ impl Trimming {
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Trims raft's view of the log after the store was flushed up to `applied`. Returns the last
     /// trimmed entry, or `None` if nothing can be trimmed yet.
-    pub fn trim_log(&mut self, applied: u64) -> Option<LogId> {
+    pub(crate) fn trim_log(&mut self, applied: u64) -> Option<LogId> {
         self.applied(applied);
         let limits = Limits {
             // Never trim past raft's own applied index, because raft reads the entries after that

@@ -100,6 +100,6 @@ fn a_snapshot_replaces_the_entries_of_the_writes_that_it_is_merged_with() {
     assert!(!follower.writes[0].entries.is_empty());
 
     let merged = follower.writes.drain(..).reduce(LogWrite::merge).unwrap();
-    assert_eq!(merged.snapshot, Some((50, 2)));
+    assert_eq!(merged.snapshot, Some((50, 2).into()));
     assert_eq!(merged.entries, []);
 }

@@ -116,7 +116,7 @@ fn member(id: u64, conf: &Conf) -> Member {
     let log = MemoryLog::default();
     let mut recovered = Recovered::default();
     if !conf.voters.is_empty() {
-        (recovered.truncated, recovered.last_index) = ((1, 1), 1);
+        (recovered.truncated, recovered.last_index) = ((1, 1).into(), 1);
         (recovered.hard_state.term, recovered.hard_state.commit) = (1, 1);
     }
     let config = raft::Config {
@@ -176,7 +176,7 @@ impl Member {
             leader_term,
             waiter,
         };
-        self.replica.propose_with(proposal, ticket.clone());
+        self.replica.propose(proposal, ticket.clone());
         ticket
     }
 
@@ -196,12 +196,15 @@ impl Member {
             ..Header::default()
         };
         let entry = entries::encode(header, change.into(), || None);
-        self.replica.propose(Proposal {
-            id,
-            entry,
-            leader_term: None,
-            waiter: Name(id),
-        });
+        self.replica.propose(
+            Proposal {
+                id,
+                entry,
+                leader_term: None,
+                waiter: Name(id),
+            },
+            Ticket::default(),
+        );
     }
 
     fn next_output(&mut self) -> Option<ReadyOutput<Name, Name>> {
@@ -943,9 +946,9 @@ fn trimming_keeps_the_configured_catch_up_entries() {
     group.at(1).replica.trimming = Trimming::new(Some(5));
     let applied = group.write(20);
     group.tick(1);
-    let truncated = group.at(1).replica.trim(applied);
-    assert_eq!(truncated, Some((applied - 5, 2)));
-    assert_eq!(group.at(1).replica.trim(applied), None);
+    let truncated = group.at(1).replica.trim_log(applied);
+    assert_eq!(truncated, Some((applied - 5, 2).into()));
+    assert_eq!(group.at(1).replica.trim_log(applied), None);
 }
 
 #[test]
@@ -953,17 +956,20 @@ fn the_log_is_kept_for_a_lagging_peer() {
     let mut group = Group::led(3);
     let first = group.write(20);
     // The entries since the previous flush are always kept.
-    assert_eq!(group.at(1).replica.trim(first), None);
+    assert_eq!(group.at(1).replica.trim_log(first), None);
     group.cut = vec![3];
     let second = group.write(20);
-    assert_eq!(group.at(1).replica.trim(second), Some((first, 2)));
+    assert_eq!(
+        group.at(1).replica.trim_log(second),
+        Some((first, 2).into())
+    );
     // Member 3 has responded recently and needs the entries after `first`.
     let third = group.write(10);
-    assert_eq!(group.at(1).replica.trim(third), None);
+    assert_eq!(group.at(1).replica.trim_log(third), None);
     group.cut.clear();
     group.ticks(1, 4);
     assert_eq!(group.at(3).applied, third);
-    let (index, _) = group.at(1).replica.trim(third).unwrap();
+    let index = group.at(1).replica.trim_log(third).unwrap().index;
     assert_eq!(index, third);
 }
 
@@ -976,7 +982,7 @@ fn the_log_is_kept_for_a_snapshot_in_transit() {
     let write_and_trim = |group: &mut Group| {
         let applied = group.write(5);
         group.tick(1);
-        group.at(1).replica.trim(applied)
+        group.at(1).replica.trim_log(applied)
     };
     // Tick for so long that member 3 counts as down.
     for _ in 0..4 * ELECTION_TICKS {
@@ -990,7 +996,7 @@ fn the_log_is_kept_for_a_snapshot_in_transit() {
     let index = snapshot.get_snapshot().get_metadata().index;
     let assert_kept = |group: &mut Group| {
         for _ in 0..3 * MAX_POSTPONED_TRIMS {
-            assert!(write_and_trim(group).is_none_or(|(trimmed, _)| trimmed <= index));
+            assert!(write_and_trim(group).is_none_or(|trimmed| trimmed.index <= index));
         }
     };
     assert_kept(&mut group);
@@ -1005,7 +1011,7 @@ fn the_log_is_kept_for_a_snapshot_in_transit() {
     let applied = group.at(1).applied;
     assert_eq!(group.at(3).applied, applied);
     assert_eq!(group.snapshots.len(), 0, "one snapshot is enough");
-    assert!(write_and_trim(&mut group).is_some_and(|(cut_to, _)| cut_to > index));
+    assert!(write_and_trim(&mut group).is_some_and(|cut_to| cut_to.index > index));
 }
 
 #[test]
@@ -1018,7 +1024,7 @@ fn a_follower_that_installs_a_snapshot_counts_for_the_quorum() {
         group.tick(1);
     }
     let applied = group.at(1).applied;
-    group.at(1).replica.trim(applied).unwrap();
+    group.at(1).replica.trim_log(applied).unwrap();
     group.cut = vec![2];
     group.tick(1);
     let snapshot = group.snapshots.pop().unwrap();

@@ -8,20 +8,20 @@ use tonic::body::Body;
 use super::SILENCE_LIMIT;
 
 /// Each read fails if the sender is silent for five seconds.
-pub struct BodyReader {
+pub(crate) struct BodyReader {
     body: Body,
     /// Bytes that have arrived and have not been returned yet.
     rest: Bytes,
 }
 
 impl BodyReader {
-    pub fn new(body: Body) -> BodyReader {
+    pub(crate) fn new(body: Body) -> BodyReader {
         let rest = Bytes::new();
         BodyReader { body, rest }
     }
 
     /// The next bytes that have arrived, or `None` at the end of the body.
-    pub async fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(crate) async fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
         let has_more = self.fill().await?;
         Ok(has_more.then(|| std::mem::take(&mut self.rest)))
     }

@@ -140,7 +140,7 @@ impl EtcdLink {
 
     /// Sends a `MsgSnapshot` and its database. Returns once the peer's raft has the message. An
     /// error in `database` breaks the connection, so that the peer discards what it has received.
-    pub async fn send_snapshot(
+    pub(crate) async fn send_snapshot(
         &self,
         message: RaftMessage,
         database: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,

@@ -32,7 +32,7 @@ const LOOKUP_LIMIT: Duration = Duration::from_secs(12);
 ///
 /// # Errors
 /// Fails if no URL responds. The error lists each failure.
-pub async fn members_of(
+pub(crate) async fn members_of(
     urls: &[String],
     tls: Option<&ClientTls>,
     local_address: Option<IpAddr>,
@@ -63,12 +63,12 @@ pub async fn members_of(
 
 /// Asks one peer at a time, by its peer URL. The caller must set a timeout. Cheap to clone.
 #[derive(Clone)]
-pub struct PeerInquiry {
+pub(crate) struct PeerInquiry {
     dialer: Dialer,
 }
 
 impl PeerInquiry {
-    pub fn new(tls: Option<&ClientTls>, local_address: Option<IpAddr>) -> PeerInquiry {
+    pub(crate) fn new(tls: Option<&ClientTls>, local_address: Option<IpAddr>) -> PeerInquiry {
         let dialer = Dialer::new(dial::DialSettings {
             tls: tls.cloned(),
             local_address,
@@ -87,7 +87,7 @@ impl PeerInquiry {
     }
 
     /// The id of the peer's cluster, and its members.
-    pub async fn members(&self, url: &str) -> Result<(u64, Vec<Member>), String> {
+    pub(crate) async fn members(&self, url: &str) -> Result<(u64, Vec<Member>), String> {
         let link = self.connect(url, HeaderMap::new()).await?;
         let request = link.request(Method::GET, "/members", Body::empty());
         let response = link.call(request).await.map_err(failed(url))?;
@@ -99,20 +99,20 @@ impl PeerInquiry {
     }
 
     /// The release of etcd that the peer reports, such as `3.5.16`.
-    pub async fn release(&self, url: &str) -> Result<String, String> {
+    pub(crate) async fn release(&self, url: &str) -> Result<String, String> {
         let link = self.connect(url, HeaderMap::new()).await?;
         Ok(link.version().await.map_err(failed(url))?.server)
     }
 
     /// The peer's HashKV at `revision`. 0 is its latest revision.
-    pub async fn hash_kv(&self, url: &str, revision: i64) -> Result<HashKvResponse, String> {
+    pub(crate) async fn hash_kv(&self, url: &str, revision: i64) -> Result<HashKvResponse, String> {
         let link = self.connect(url, HeaderMap::new()).await?;
         link.hash_kv(revision).await.map_err(failed(url))
     }
 
     /// Whether the peer knows that this member was removed. Only the request for a stream tells
     /// that. The request names no receiver, so etcd does not open the stream.
-    pub async fn has_removed(&self, url: &str, own: Identity) -> Result<bool, String> {
+    pub(crate) async fn has_removed(&self, url: &str, own: Identity) -> Result<bool, String> {
         let headers = handshake::header_map([
             (header::CLUSTER_ID, format!("{:x}", own.cluster_id)),
             (header::VERSION, Version::OWN.text()),

@@ -31,7 +31,7 @@ const IDLE_LIMIT: Duration = Duration::from_secs(4);
 const MAX_RESPONSE_BYTES: usize = 100 << 20;
 
 /// Sends requests to a peer. Each carries the headers that identify both sides.
-pub struct EtcdLink {
+pub(crate) struct EtcdLink {
     url: Url,
     dialer: Dialer,
     headers: HeaderMap,

@@ -47,11 +47,11 @@ mod withholding;
 
 use std::time::Duration;
 
-pub use body_reader::BodyReader;
+pub(crate) use body_reader::BodyReader;
 pub(super) use endpoint::service;
 pub(in crate::cluster::peers) use joining::caller_urls;
-pub use joining::{PeerInquiry, members_of};
-pub use link::EtcdLink;
+pub(crate) use joining::{PeerInquiry, members_of};
+pub(crate) use link::EtcdLink;
 pub(super) use releases::PeerReleases;
 pub(super) use session::EtcdSession;
 pub(super) use stream::EtcdStream;

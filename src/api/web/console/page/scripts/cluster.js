@@ -20,16 +20,15 @@ export async function clusterView({ signal, ...visit }) {
   /** @type {Member[]} */
   let lastSeen = [];
   async function refresh() {
-    const [health, { members: damaged = [] }, status, capacity, slow] = await Promise.all([
+    const [health, status, capacity, slow] = await Promise.all([
       call("Console.Health", {}, signal),
-      call("Console.Damage", {}, signal),
       call("Maintenance.Status", {}, signal),
       call("Space.Capacity", {}, signal),
       session.is_unrestricted && call("Console.SlowCalls", {}, signal),
     ]);
-    fill(overview, overviewOf(health, status, capacity, damaged));
+    fill(overview, overviewOf(health, status, capacity));
     charts.add(health, capacity);
-    fill(members, ...memberRows(health, status, damaged));
+    fill(members, ...memberRows(health, status));
     fill(slowCalls, ...slowCallRows(slow ?? {}));
     lastSeen = byName(health).map(({ member }) => member);
   }
@@ -62,11 +61,8 @@ export async function clusterView({ signal, ...visit }) {
   ];
 }
 
-/**
- * @param {Health} health @param {Status} status @param {Responses["Space.Capacity"]} capacity
- * @param {Int64[]} damaged
- */
-function overviewOf(health, status, capacity, damaged) {
+/** @param {Health} health @param {Status} status @param {Responses["Space.Capacity"]} capacity */
+function overviewOf(health, status, capacity) {
   const { members, alarms = [] } = health;
   const nameOf = (/** @type {Int64} */ id = "0") =>
     textLabel(members.find(({ member }) => member.ID === id)?.member.name ?? hexId(id));
@@ -75,7 +71,7 @@ function overviewOf(health, status, capacity, damaged) {
     (2 * voters.filter((voter) => voter.is_reachable).length <= voters.length && badge("No quorum", "bad")) ||
     (!status.leader && badge("No leader", "bad")) ||
     (alarms.length > 0 && badge("Alarm", "bad")) ||
-    (damaged.length > 0 && badge("Damaged", "bad")) ||
+    (members.some((member) => member.is_damaged) && badge("Damaged", "bad")) ||
     (members.some((member) => !member.is_reachable) && badge("Degraded", "warn"));
   return facts({
     Health: trouble || badge("Healthy", "good"),
@@ -99,14 +95,14 @@ function archiveState({ has_archive, archive_age_seconds = "0" }, status) {
   return Number(archive_age_seconds) < 60 ? text : badge(text, "bad");
 }
 
-/** @param {Health} health @param {Status} status @param {Int64[]} damaged */
-function memberRows(health, { leader, header }, damaged) {
+/** @param {Health} health @param {Status} status */
+function memberRows(health, { leader, header }) {
   const newest = Math.max(...health.members.map(({ applied_index = 0 }) => Number(applied_index)));
-  return byName(health).map(({ member, is_reachable, applied_index, runs_etcd }) =>
+  return byName(health).map(({ member, is_reachable, applied_index, runs_etcd, is_damaged }) =>
     row([
       `${memberLabel(member)}${member.ID === header.member_id ? " (this member)" : ""}`,
       member.ID === leader ? el("strong", {}, "leader") : (member.isLearner && "learner") || "follower",
-      (damaged.includes(member.ID) && badge("damaged", "bad")) ||
+      (is_damaged && badge("damaged", "bad")) ||
         (is_reachable ? badge("reachable", "good") : badge("unreachable", "bad")),
       applied_index ? count(newest - Number(applied_index)) : "unknown",
       (runs_etcd && "etcd") || (is_reachable ? "stele" : "unknown"),

@@ -62,9 +62,8 @@ type Responses = {
   "Console.Changes": { revisions?: RevisionChanges[]; next?: Int64 };
   "Console.Differences": { differences?: Difference[]; next?: Base64 };
   "Console.Fields": { tree?: string };
-  "Console.Damage": { members?: Int64[] };
   "Console.Health": {
-    members: { member: Member; is_reachable?: true; applied_index?: Int64; runs_etcd?: true }[];
+    members: { member: Member; is_reachable?: true; applied_index?: Int64; runs_etcd?: true; is_damaged?: true }[];
     stele_version: string;
     requests?: Int64;
     request_microseconds?: Int64;
