@@ -41,7 +41,6 @@ pub(super) struct RunningMember {
     pub(super) identity: Identity,
     pub(super) data_dir: Arc<DataDir>,
     pub(super) location: DirLocation,
-    is_leaving: Arc<AtomicBool>,
     is_outnumbered: Arc<AtomicBool>,
     pub(super) engine: Arc<Engine>,
     pub(super) store: Store,
@@ -147,7 +146,6 @@ impl RunningMember {
         Ok(RunningMember {
             limit,
             location,
-            is_leaving: Arc::default(),
             is_outnumbered: Arc::default(),
             identity,
             data_dir,
@@ -217,7 +215,6 @@ impl RunningMember {
             log: self.threads.log(),
             markers: self.data_dir.markers(),
             inquiry: settings::inquiry(config),
-            is_leaving: self.is_leaving.clone(),
             is_outnumbered: self.is_outnumbered.clone(),
             incoming: self.incoming.clone(),
         }

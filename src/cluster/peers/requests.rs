@@ -124,9 +124,6 @@ pub(crate) struct MemberReport {
     pub(crate) state_bytes: u64,
     /// Earlier releases do not send this field.
     pub(crate) space: Option<SpaceReport>,
-    /// The member is about to move onto a late volume, so its peers must not count on it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_leaving: bool,
     #[serde(default, skip_serializing_if = "HistoryId::is_unknown")]
     pub(crate) history_id: HistoryId,
     /// Set if the member leads, and has applied all entries of earlier terms.
@@ -377,7 +374,6 @@ mod tests {
             applied_index: 4,
             state_bytes: 5,
             space: None,
-            is_leaving: false,
             history_id: HistoryId::default(),
             leadership: None,
         };

@@ -30,8 +30,6 @@ pub(super) struct Chores {
     stopping: CancellationToken,
     /// Cancelled when a chore panics.
     pub(super) broken: CancellationToken,
-    /// Cancelled when the member should restart on a volume that was mounted late.
-    pub(super) volume_mounted: CancellationToken,
 }
 
 impl Chores {
@@ -95,11 +93,8 @@ impl Chores {
         for file in settings::certificate_files(config) {
             running.spawn(file.watch_expiry().boxed());
         }
-        let volume_mounted = spawn_repair_chores(&mut running, config, member, stop, fetched);
-        Chores {
-            volume_mounted,
-            ..Chores::supervise(running)
-        }
+        spawn_repair_chores(&mut running, config, member, stop, fetched);
+        Chores::supervise(running)
     }
 
     pub(super) fn supervise(mut running: JoinSet<()>) -> Chores {
@@ -121,7 +116,6 @@ impl Chores {
             supervisor,
             stopping,
             broken,
-            volume_mounted: CancellationToken::new(),
         }
     }
 
@@ -148,14 +142,14 @@ fn spawn_disk_chores(running: &mut JoinSet<()>, config: &Config, member: &Runnin
     running.spawn(live_copy::watch(&member.data_dir, wal_dir, member.engine.clone()).boxed());
 }
 
-/// Starts the chores that find and repair damage. Returns [`Chores::volume_mounted`].
+/// Starts the chores that find and repair damage.
 fn spawn_repair_chores(
     running: &mut JoinSet<()>,
     config: &Config,
     member: &RunningMember,
     stop: DivergenceStop,
     fetched: Option<FetchedSender>,
-) -> CancellationToken {
+) {
     let data = member.data(config);
     let scrub_period = config.scrub_period;
     if !scrub_period.is_zero() {
@@ -167,17 +161,13 @@ fn spawn_repair_chores(
     running.spawn(containing::run(data.clone()).boxed());
     running.spawn(histories::run(data.clone()).boxed());
 
-    let volume_mounted = CancellationToken::new();
-    let restart = fetched.as_ref().map(|_| volume_mounted.clone());
     let location = member.location.clone();
-    running
-        .spawn(late_volume::watch(config.clone(), data.clone(), location.clone(), restart).boxed());
+    running.spawn(late_volume::watch(location.clone()).boxed());
     running.spawn(
         Repairer::new(config, &member.data_dir, location, data, fetched)
             .run()
             .boxed(),
     );
-    volume_mounted
 }
 
 /// Runs `chore` when clients are served. It never runs if the member stops before that.

@@ -92,7 +92,7 @@ fn read(config: &Config, mode: &StartMode, dir: Arc<DataDir>) -> Result<MemberFi
         _ => None,
     };
     let (state, problem) = match loading::load(config, dir.clone(), read_error) {
-        Ok(opened) if mode.knows_as_removed(opened.identity.member_id) => {
+        Ok(opened) if *mode == StartMode::AfterRemoval(opened.identity.member_id) => {
             let problem = format!("member {:x} was removed", opened.identity.member_id);
             (DiskState::Removed, problem)
         }

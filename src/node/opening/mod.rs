@@ -202,11 +202,7 @@ impl Startup {
             cluster,
             is_auto: self.config.initial.is_auto,
         };
-        // After a move, the listed member was this process, and no other volume is expected.
-        let grace = match (&self.mode, finding.disk) {
-            (StartMode::AfterMove(_), DiskState::Removed) => Duration::ZERO,
-            _ => grace_period(&self.config),
-        };
+        let grace = grace_period(&self.config);
         let evidence = self.history.add(finding, elapsed, grace);
         if let Some(contact) = &self.contact {
             contact.update_reply(&self.history);

@@ -1,7 +1,6 @@
 //! A running member's answers to each [`PeerRequest`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 
 use super::{MemberData, comparing};
 use crate::cluster::peers::Peers;
@@ -116,7 +115,6 @@ fn report(member: &MemberData, space: SpaceReport) -> MemberReport {
         applied_index: status.applied_index,
         state_bytes: member.engine.last_total_bytes(),
         space: Some(space),
-        is_leaving: member.is_leaving.load(SeqCst),
         history_id: member.published.history_id(),
         leadership: leader_term.map(|term| LeaderReport {
             term,

@@ -267,7 +267,6 @@ mod tests {
                 applied_index: LOG_BASE.index,
                 state_bytes: 0,
                 space: None,
-                is_leaving: false,
                 history_id: 7.into(),
                 leadership: None,
             };

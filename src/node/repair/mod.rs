@@ -98,8 +98,6 @@ pub(super) struct MemberData {
     pub(super) markers: MarkerFiles,
     pub(super) inquiry: PeerInquiry,
     pub(super) incoming: Arc<IncomingSnapshots>,
-    /// See [`MemberReport::is_leaving`].
-    pub(super) is_leaving: Arc<AtomicBool>,
     /// Whether so many voters have another history that the rest is no quorum.
     pub(super) is_outnumbered: Arc<AtomicBool>,
 }

@@ -20,8 +20,6 @@ pub(in crate::node) use is_planted;
 #[cfg(test)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::node) enum PlantedFault {
-    NoAnnouncement,
-    MoveBesideLaggingVoter,
     /// A member whose snapshot does not fit reports only the state of its reserve.
     StrandedHasRoom,
 }

@@ -19,43 +19,26 @@ pub(crate) enum StartMode {
     AfterFailedRead(DiskFailure),
     /// Like `Process`, after the cluster has refused the member with this id.
     AfterRemoval(u64),
-    /// Like `Process`, after the member with this id has stopped to move onto a late volume. That
-    /// volume has the data of a removed member.
-    AfterMove(u64),
 }
 
 impl StartMode {
-    /// Whether the previous node has shown that the cluster no longer has this member.
-    pub(in crate::node) fn knows_as_removed(&self, member_id: u64) -> bool {
-        match *self {
-            StartMode::AfterRemoval(refused_id) => member_id == refused_id,
-            StartMode::AfterMove(stopped_id) => member_id != stopped_id,
-            _ => false,
-        }
-    }
-
     pub(in crate::node) fn owns_process(&self) -> bool {
         *self != StartMode::Embedded
     }
 }
 
 impl Node {
-    /// Resolves when better data is ready for the next start: a peer's store, or a late volume.
+    /// Resolves when a peer's store is ready for the next start.
     pub(crate) async fn wants_restart(&self) {
         let mut fetched = self.fetched.clone();
-        let is_fetched = async { fetched.wait_for(Option::is_some).await.is_ok() };
-        tokio::select! {
-            true = is_fetched => {}
-            () = self.chores.volume_mounted.cancelled() => {}
+        if fetched.wait_for(Option::is_some).await.is_err() {
+            std::future::pending::<()>().await;
         }
     }
 
     /// How the next node should start, or `None` if the process should exit. `ending` is `None`
     /// after [`Node::wants_restart`].
     pub(crate) fn next_start(&self, config: &Config, ending: Option<Ending>) -> Option<StartMode> {
-        if self.chores.volume_mounted.is_cancelled() {
-            return Some(StartMode::AfterMove(self.member_id));
-        }
         let is_auto = config.initial.is_auto;
         if ending == Some(Ending::Removed) {
             // It may have replaced itself while its volume was late.

@@ -12,7 +12,7 @@ use tonic::Code;
 use super::files::{self, BLOB, CURRENT, SEGMENT};
 use super::keys::IN_TABLES;
 use super::member::{
-    self, AUTO, NewLog, OPPORTUNITY, check_keys, defaults, start_filled, wait_for_metric,
+    self, AUTO, DIR_REPLACED, OPPORTUNITY, check_keys, defaults, start_filled, wait_for_metric,
     wait_for_voters,
 };
 use crate::support::client::{PASSWORD, ROOT};
@@ -41,28 +41,28 @@ async fn a_wiped_member_returns_with_auth_and_peer_tls() {
     assert_eq!(anonymous.unwrap_err().code(), Code::InvalidArgument);
 }
 
-/// A member that moves gives up its membership, and could not join again on such a volume.
+/// The volume has the data of the member's former id, which the cluster has removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; `make repair` runs it"]
-async fn a_member_moves_onto_its_late_volume_only_when_that_is_writable() {
-    const MOVING: &str = "restarts on it and joins again";
+async fn a_member_stays_below_its_late_volume_and_joins_again_after_a_restart() {
     let mut cluster = start_filled(3, defaults().argument(AUTO)).await;
     let data_dir = cluster.servers[0].data_dir();
     let volume = data_dir.with_file_name("volume");
+    let set_aside = volume.join("member/snap/set-aside");
     let run = |command: &str| run_script(Path::new("/"), &format!("{command} {data_dir:?}"));
     replace_first(&mut cluster, |_| fs::rename(&data_dir, &volume).unwrap()).await;
+    let ids = wait_for_voters(&mut cluster).await;
 
-    let server = &mut cluster.servers[0];
-    let log = NewLog::of(server);
-    run(&format!("mount --bind --read-only {volume:?}"));
-    log.wait_for(server, "the data directory was replaced")
-        .await;
+    run(&format!("mount --bind {volume:?}"));
+    wait_for_metric(&cluster.servers[0], DIR_REPLACED, 1).await;
     sleep(2 * OPPORTUNITY).await;
-    assert!(!log.text(server).contains(MOVING));
+    assert_eq!(wait_for_voters(&mut cluster).await, ids);
+    assert!(!set_aside.exists());
 
-    run("mount -o remount,bind,rw");
-    log.wait_for(server, MOVING).await;
-    server.stop().await;
+    replace_first(&mut cluster, |_| {}).await;
+    assert!(set_aside.exists());
+    wait_for_metric(&cluster.servers[0], DIR_REPLACED, 0).await;
+    cluster.servers[0].stop().await;
     run("umount --lazy");
 }
 

@@ -21,6 +21,7 @@ pub const EMPTY: &str = "the data directory is empty: waiting";
 pub const REPAIRED_STORE: &str = "repaired the store";
 pub const REPAIRED_LOG: &str = "repaired the raft log";
 pub const DAMAGED: &str = "stele_member_damaged";
+pub const DIR_REPLACED: &str = "stele_data_dir_replaced";
 pub const PASSES: &str = "stele_scrub_passes_total";
 
 /// How long a test gives a member to do something forbidden. On a slow machine the test may miss a

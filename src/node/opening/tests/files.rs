@@ -14,7 +14,8 @@ use crate::node::opening::directory;
 use crate::node::opening::loading::{self, Opened};
 use crate::state::log_id::LogId;
 use crate::state::machine::adopt;
-use crate::state::machine::members::Identity;
+use crate::state::machine::members::{Identity, Start};
+use crate::state::storage::data_dir::MarkerFile;
 
 const TERM: u64 = 2;
 const SECTOR_BYTES: usize = 512;
@@ -252,6 +253,38 @@ fn a_log_without_its_store_waits_for_a_volume_or_a_peer() {
     fs::remove_dir_all(host.path("snap")).unwrap();
     assert_eq!(host.disk_state(), BadStore(Unreadable));
     assert!(!host.path("snap/state").exists());
+}
+
+/// A join sets the store aside, then the log, and then forgets that the member has run.
+#[test]
+fn a_replacement_that_was_interrupted_is_not_sound_and_can_join_again() {
+    for steps in 1..=3 {
+        let host = Host::new("--initial-cluster-state=auto");
+        record_peers(&host.create(&founder(0, 3)), 3);
+        let dir = directory::lock(&host.config).unwrap().open(None).unwrap();
+        dir.set_store_aside().unwrap();
+        if steps >= 2 {
+            dir.set_all_aside(&dir.wal_dir(None)).unwrap();
+        }
+        if steps >= 3 {
+            dir.markers().remove(MarkerFile::Origin).unwrap();
+        }
+        drop(dir);
+
+        let found = (steps, host.disk_state());
+        assert!(
+            matches!(found, (1, BadStore(_)) | (2, BadLog(_)) | (3, Empty)),
+            "{found:?}"
+        );
+
+        let new = NewMember {
+            start: Start::Joining,
+            ..founder(3, 4)
+        };
+        drop(host.create(&new));
+        assert_eq!(host.open().identity, new.identity);
+        assert!(host.path("snap/set-aside/state/CURRENT").exists());
+    }
 }
 
 /// A member of three voters with `auto`, whose log is replaced by one of `log_owner`.

@@ -45,7 +45,6 @@ fn running(cluster_id: u64, has_leader: bool, listed: &[usize]) -> PeerState {
         applied_index: 9,
         state_bytes: 0,
         space: None,
-        is_leaving: false,
         history_id: 0.into(),
         leadership: None,
     })

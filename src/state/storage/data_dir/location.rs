@@ -27,10 +27,6 @@ impl DirLocation {
         replaced.map(|folder| folder.path.as_path())
     }
 
-    pub(crate) fn is_wholly_replaced(&self) -> bool {
-        self.0.iter().all(KnownFolder::is_replaced)
-    }
-
     /// Whether a path led to another folder at the time of `other`.
     pub(crate) fn differs_from(&self, other: &DirLocation) -> bool {
         self.0.iter().any(|folder| {

@@ -6,11 +6,11 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
+use super::DataDir;
 use super::files::{exists, remove_durably, sync_dir, write_beside};
-use super::{DataDir, MEMBER, SNAP};
 use crate::state::storage::OpenError;
 
 #[derive(Debug, Clone, Copy)]
@@ -51,18 +51,6 @@ impl DataDir {
 }
 
 impl MarkerFiles {
-    /// Returns the marker files of the data directory at `path`, which need not be open.
-    pub(crate) fn in_data_dir(path: &Path) -> MarkerFiles {
-        MarkerFiles {
-            dir: path.join(MEMBER).join(SNAP),
-        }
-    }
-
-    /// Whether this open folder can no longer be reached by a path, as after an unmount.
-    pub(crate) fn is_detached(&self) -> bool {
-        self.dir.canonicalize().is_err()
-    }
-
     pub(crate) fn exists(&self, marker: MarkerFile) -> Result<bool, OpenError> {
         exists(&self.path(marker))
     }

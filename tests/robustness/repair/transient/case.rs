@@ -134,11 +134,6 @@ impl Case {
     pub fn always_needs_restart(&self) -> bool {
         self.looks_like_first_start() && !self.is_auto && !self.has_archive
     }
-
-    /// Whether a member that has rejoined its cluster below the mount points moves onto its volumes.
-    pub fn allows_move(&self) -> bool {
-        self.is_auto && self.parts == BOTH
-    }
 }
 
 fn draw_fault(random: &mut StdRng) -> Fault {

@@ -28,7 +28,7 @@ const EIO: Case = Case {
 };
 
 pub const SHORT: &[(&str, Case)] = &[
-    // The member is replaced, and then moves onto its volume by itself.
+    // The member is replaced, and joins again after a restart on its volume.
     (
         "replaced",
         Case {

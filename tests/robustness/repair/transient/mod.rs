@@ -17,7 +17,7 @@
 //! - Each has every acknowledged write, and its old store and log ([`originals`]), in place or set
 //!   aside. Only a repair under the same id may trim the log, as a raft snapshot does.
 //! - A single error, an unwritable mount point or a fault of under 10 s has caused no repair.
-//! - With `auto`, a member that has rejoined below its mount points has moved onto its volumes.
+//! - With `auto`, a member that has rejoined below its mount points joins again after its own restart.
 //! - No log advises `--force-new-cluster` or `snapshot restore`.
 //!
 //! There is one exception. If all members look empty, they cannot tell that from a first start, and

@@ -8,13 +8,15 @@ use std::time::{Duration, Instant};
 
 use stele::proto::client::etcdserverpb::DefragmentRequest;
 
-use super::case::{Case, Fault, Length, Onset, Part};
+use super::case::{BOTH, Case, Fault, Length, Onset, Part};
 use super::disks::Listing;
 use super::io_errors::Calls;
 use super::mount::MountPoint;
-use super::scene::{DIR_REPLACED, Scene};
+use super::scene::Scene;
 use super::writers::{Ledger, Writers};
-use crate::repair::member::{self, NewLog, OPPORTUNITY, REPAIRED_LOG, REPAIRED_STORE};
+use crate::repair::member::{
+    self, DIR_REPLACED, NewLog, OPPORTUNITY, REPAIRED_LOG, REPAIRED_STORE,
+};
 use crate::support::child::Command;
 use crate::support::client::ATTEMPT;
 use crate::support::cluster::agreement::printed;
@@ -71,6 +73,10 @@ pub async fn play(name: &str, case: Case, program: Program) -> Outcome {
     scene.supervise_for(OPPORTUNITY).await;
     scene.wait_for_recovery("all still serve").await;
 
+    // In the other cases, a member first opens its late volume at the restart of all members.
+    if case.is_auto && case.parts == BOTH {
+        scene.restart_members_below_volumes().await;
+    }
     scene.cluster.kill_all();
     let ids = scene.wait_for_recovery("all serve after a restart").await;
     let ledger = writers.stop().await;
@@ -189,8 +195,8 @@ impl Round {
         }
     }
 
-    /// The volumes have appeared under running members. Each must say so. Unless it restarts on its
-    /// volume, it must keep serving the same data and leave the volume alone.
+    /// The volumes have appeared under running members. Each must say so, keep serving the same
+    /// data, and leave the volume alone.
     async fn assert_volumes_noticed(&mut self) {
         let cluster = &mut self.scene.cluster;
         for &victim in &self.victims {
@@ -199,18 +205,7 @@ impl Round {
             log.wait_for(server, "the data directory was replaced")
                 .await;
         }
-        if self.case.allows_move() && !self.case.looks_like_first_start() {
-            let wait = Wait::until("the member has set its volume's data aside").every_ms(250);
-            for &victim in &self.victims {
-                while !self.scene.disks[victim].has_set_aside() {
-                    cluster.assert_running();
-                    wait.again(victim).await;
-                }
-            }
-            return;
-        }
 
-        // A member that moves first waits for about three seconds.
         tokio::time::sleep(2 * OPPORTUNITY).await;
         member::wait_for_voters(cluster).await;
         for (&victim, before) in self.victims.iter().zip(&self.listings) {

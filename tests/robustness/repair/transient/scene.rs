@@ -13,14 +13,12 @@ use super::originals::Originals;
 use super::supervisor::Supervisor;
 use super::writers::{self, Acknowledged};
 use crate::repair::keys;
-use crate::repair::member::{self, AUTO};
+use crate::repair::member::{self, AUTO, DIR_REPLACED};
 use crate::support::child::Command;
 use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::printed;
 use crate::support::process::{Program, Server};
 use crate::support::wait::{PAUSE, Wait};
-
-pub const DIR_REPLACED: &str = "stele_data_dir_replaced";
 
 /// The lists are by member. The cluster comes first, so that it is dropped before its disks.
 pub struct Scene {
@@ -29,7 +27,6 @@ pub struct Scene {
     pub supervisors: Vec<Supervisor>,
     /// Empty for etcd, which has other files.
     pub originals: Vec<Originals>,
-    case: Case,
     archive: TempDir,
     name: String,
 }
@@ -63,7 +60,6 @@ impl Scene {
             disks,
             supervisors: vec![Supervisor::default(); case.members],
             originals: Vec::new(),
-            case,
             archive,
             name: name.to_owned(),
         };
@@ -111,6 +107,20 @@ impl Scene {
         }
     }
 
+    /// Restarts each member that runs below a late volume, one at a time, as the manual says.
+    pub async fn restart_members_below_volumes(&mut self) {
+        for number in 0..self.cluster.servers.len() {
+            let server = &mut self.cluster.servers[number];
+            if member::metric(server, DIR_REPLACED).await.unwrap() == 0 {
+                continue;
+            }
+
+            server.stop().await;
+            self.wait_for_recovery("all serve on their volumes").await;
+            assert!(self.disks[number].has_set_aside(), "member {number}");
+        }
+    }
+
     /// Waits until the original cluster has recovered, or a member serves an interim cluster.
     pub async fn has_interim_cluster(&mut self) -> bool {
         let wait = Wait::until("one of the clusters serves").every_ms(250);
@@ -138,10 +148,6 @@ impl Scene {
             match server.program() {
                 Program::Etcd => member::check_ready(server).await?,
                 _ => member::check_sound(server).await?,
-            }
-            if self.case.allows_move() {
-                let is_on_volume = member::metric(server, DIR_REPLACED).await? == 0;
-                ensure!(is_on_volume, "a member has not moved onto its volume");
             }
         }
         member::voter_ids(&self.cluster).await

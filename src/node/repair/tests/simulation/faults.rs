@@ -9,11 +9,6 @@ use crate::node::repair::planted::PlantedFault;
 const MAX_SEEDS: u64 = 20_000;
 
 #[test]
-fn a_rollback_is_found() {
-    find(Fault::MoveOntoAnyVolume, "gives up acknowledged writes");
-}
-
-#[test]
 fn an_alarm_that_the_log_keeps_up_is_found() {
     find(Fault::NoTrimWhenFull, "the alarm stays");
 }
@@ -21,18 +16,6 @@ fn an_alarm_that_the_log_keeps_up_is_found() {
 #[test]
 fn a_refusal_in_a_rolling_restart_is_found() {
     find(Fault::FullWhenShort, "2 of 2 running voters");
-}
-
-#[test]
-fn a_move_without_an_announcement_is_found() {
-    let fault = Fault::InServer(PlantedFault::NoAnnouncement);
-    find(fault, "takes the quorum away");
-}
-
-#[test]
-fn a_move_beside_a_lagging_voter_is_found() {
-    let fault = Fault::InServer(PlantedFault::MoveBesideLaggingVoter);
-    find(fault, "leaves acknowledged writes on one member");
 }
 
 #[test]

@@ -108,7 +108,6 @@ fn answer(world: &World, host: usize) -> Option<PeerState> {
         applied_index: disk.last,
         state_bytes: disk.store_mib << 20,
         space: Some(space_report(world, host)),
-        is_leaving: member.is_leaving,
         history_id: 0.into(),
         leadership: None,
     }))

@@ -34,10 +34,7 @@ pub(super) enum Event {
     RenewedLog,
     FetchedStore,
     // Late volumes.
-    SawOtherHistory,
-    Announced,
-    GaveWay,
-    Moved,
+    RestartedOnVolume,
     // Endings. `Recovered` must stay last.
     NeedsPerson,
     Recovered,

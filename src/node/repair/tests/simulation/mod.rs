@@ -1,12 +1,13 @@
 //! Simulates three members with `auto`, whose disks fill, fail, come late and recover.
 //!
-//! A seed determines a run. The server's own state machines make the decisions, and `start`, `space`,
-//! `repair` and `moving` mirror the loops around them: change those together. `disk`, `raft` and
-//! `inquiry` model files, consensus and replies. `troubles` causes faults, and `oracle` has the checks.
+//! A seed determines a run. The server's own state machines make the decisions, and `start`, `space`
+//! and `repair` mirror the loops around them: change those together. `disk`, `raft` and `inquiry`
+//! model files, consensus and replies. `troubles` causes faults, and `oracle` has the checks.
+//! After the faults, an operator restarts the members that run below late volumes, as the manual says.
 //!
 //! The checks are that no member gives up an acknowledged write, that NOSPACE follows the majority's room
 //! within 8 s, that a transient error starts no repair, and that every alarm and mark ends unless the
-//! manual leaves the case to a person. Six planted `faults` test these checks, three of them in the
+//! manual leaves the case to a person. Three planted `faults` test these checks, one of them in the
 //! server's own rules (`src/node/repair/planted.rs`). CI therefore leaves most slow cases of these rules
 //! to `make space` and `make repair`.
 //!
@@ -22,7 +23,6 @@ mod disk;
 mod faults;
 mod inquiry;
 mod journal;
-mod moving;
 mod oracle;
 mod raft;
 mod repair;

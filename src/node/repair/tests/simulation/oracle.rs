@@ -1,8 +1,7 @@
 //! The checks. They judge by the modelled disks and clusters, and use none of the server's rules.
 
 use super::disk::{Defect, RESERVE_MIB, read_failure};
-use super::inquiry::MAX_REPLY_TIME;
-use super::world::{GRACE, HOSTS, MAX_STOP_TIME, SECOND, World};
+use super::world::{GRACE, HOSTS, SECOND, World};
 use crate::cluster::space::gauge::DiskLevel;
 use crate::node::opening::decision::DiskState;
 
@@ -87,32 +86,6 @@ fn is_stranded(world: &World, host: usize) -> bool {
         && disk.usable_mib() <= cluster.keys_mib
 }
 
-/// Checks a member that goes down to move onto its volume.
-pub(super) fn check_move(world: &mut World, host: usize) {
-    let cluster = world.cluster_of(host);
-    let keeps_quorum = cluster.has_majority(|peer| peer != host && world.is_up(cluster, peer));
-    // The member cannot know of a fault that came after its peers' last replies.
-    let is_surprised = world.now <= world.disturbed_at + MAX_REPLY_TIME + MAX_STOP_TIME;
-    // Its last decision compared those replies with its state of one round before.
-    let known_at = world
-        .now
-        .saturating_sub(2 * (MAX_REPLY_TIME + SECOND) + MAX_STOP_TIME);
-    let has_lagged = |peer: usize| world.hosts[peer].current_at < known_at;
-    let keeps_writes = cluster.has_majority(|peer| peer != host && !has_lagged(peer));
-
-    if cluster.acknowledged > 0 && !has_own_late_volume(world, host) {
-        world.violate(&format!(
-            "host {host} gives up acknowledged writes for another history"
-        ));
-    } else if !keeps_quorum && !is_surprised {
-        world.violate(&format!("the move of host {host} takes the quorum away"));
-    } else if cluster.is_voter[host] && keeps_quorum && !keeps_writes {
-        world.violate(&format!(
-            "the move of host {host} leaves acknowledged writes on one member"
-        ));
-    }
-}
-
 /// A join sets the directory's data aside, and removes the host's former id.
 pub(super) fn check_join(world: &mut World, host: usize, cluster_id: usize, state: DiskState) {
     let cluster = &world.clusters[cluster_id];
@@ -146,8 +119,16 @@ pub(super) fn check_repair(world: &mut World, host: usize, part: &str, defect: O
     }
 }
 
-/// Names an alarm, a mark or a repair that has not ended on this host.
+/// Names what has not ended on this host.
 pub(super) fn unfinished(world: &World, host: usize) -> Option<&'static str> {
+    if has_own_late_volume(world, host) {
+        return Some("runs below its volume");
+    }
+    trouble(world, host)
+}
+
+/// Names an alarm, a mark or a repair that has not ended on this host.
+pub(super) fn trouble(world: &World, host: usize) -> Option<&'static str> {
     let Some(member) = &world.hosts[host].member else {
         return Some("does not run");
     };
@@ -165,14 +146,12 @@ pub(super) fn unfinished(world: &World, host: usize) -> Option<&'static str> {
         Some("has a damaged or marked store")
     } else if fails(disk.log_defect) || member.log_damage.is_some() {
         Some("has a damaged or marked log")
-    } else if member.is_leaving || has_own_late_volume(world, host) {
-        Some("has not moved onto its volume")
     } else {
         None
     }
 }
 
-/// The cases that docs/operate/repair.md leaves to a person: the members use two histories, a majority
+/// The cases that need more from a person than a restart: the members use two histories, a majority
 /// has lost its ids or logs, no sound store is left, or a damaged member cannot leave a late volume.
 pub(super) fn needs_person(world: &World) -> bool {
     let disk = |host: usize| match world.hosts[host].member {
@@ -198,9 +177,10 @@ pub(super) fn needs_person(world: &World) -> bool {
         || cluster.count_voters(|host| can_vote(host) && !is_lost(disk(host).store_defect)) == 0
 }
 
-fn has_own_late_volume(world: &World, host: usize) -> bool {
-    let cluster_id = world.member(host).cluster as u64;
-    world
-        .late_owner(host)
-        .is_some_and(|owner| owner.cluster_id == cluster_id)
+/// Whether the member runs below a volume that has data of its own cluster.
+pub(super) fn has_own_late_volume(world: &World, host: usize) -> bool {
+    match (&world.hosts[host].member, world.late_owner(host)) {
+        (Some(member), Some(owner)) => owner.cluster_id == member.cluster as u64,
+        _ => false,
+    }
 }

@@ -10,9 +10,6 @@ use crate::state::machine::members::Identity;
 pub(super) fn admit(world: &mut World, cluster_id: usize, host: usize) {
     let member_id = world.draw(1..u64::MAX);
     let cluster = &mut world.clusters[cluster_id];
-    if cluster.ids[host] != 0 {
-        cluster.removed.push(cluster.ids[host]);
-    }
     cluster.ids[host] = member_id;
     cluster.is_voter[host] = false;
     world.disk_mut(host).create(Identity {
@@ -49,7 +46,6 @@ pub(super) fn follow(world: &mut World, host: usize) {
     let last = world.disk(host).last;
 
     if last == acknowledged {
-        world.hosts[host].current_at = world.now;
         let is_stopping = world.member(host).stop.is_some();
         if !cluster.is_voter[host] && !is_stopping && world.one_in(SECOND) {
             world.clusters[cluster_id].is_voter[host] = true;

@@ -100,9 +100,6 @@ fn read_store(world: &mut World, host: usize) -> bool {
         Some(FailureKind::Unreadable) => read_error(Errno::IO),
         Some(_) => StorageError::Engine("Corruption: checksum mismatch in 000012.sst".to_owned()),
     };
-    if world.disk(host).mark.get().is_none() {
-        world.disturbed_at = world.now;
-    }
     world.disk(host).mark.note(error);
     false
 }

@@ -1,10 +1,9 @@
 //! Plays one seed: starts and stops the members, and gives each of their tasks one step in every tick.
-//! After the troubles, the cluster must recover by itself.
+//! After the troubles, the cluster must recover with no help but the restarts on late volumes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::journal::{Event, Journal};
-use super::moving::VolumeWatch;
 use super::oracle::{self, SpaceOracle};
 use super::raft;
 use super::repair::Repairer;
@@ -14,7 +13,7 @@ use super::troubles::{CALM_AT, Troubles};
 use super::world::{Cluster, Fault, HOSTS, Member, SECOND, StopReason, World};
 use crate::node::repair::planted::PLANTED;
 
-/// Enough for three members to move onto their volumes in turn.
+/// Enough to restart three members on their volumes in turn.
 const RECOVERY_TIME: u64 = 120 * SECOND;
 
 enum Process {
@@ -26,7 +25,6 @@ struct Tasks {
     keeper: Keeper,
     full_disks: FullDisks,
     repairer: Repairer,
-    volume_watch: VolumeWatch,
 }
 
 pub(super) fn run(seed: u64, fault: Option<Fault>) -> Journal {
@@ -87,7 +85,6 @@ fn step(world: &mut World, host: usize, process: &mut Process, space: &mut Space
             tasks.keeper.step(world, host);
             tasks.full_disks.step(world, host);
             tasks.repairer.step(world, host);
-            tasks.volume_watch.step(world, host);
         }
         // The member has started under a removed id, and runs until a peer refuses it.
         Process::Running(_) => {
@@ -112,7 +109,6 @@ fn launch(world: &mut World, host: usize) -> Process {
         keeper: Keeper::default(),
         full_disks: FullDisks::default(),
         repairer: Repairer::new(),
-        volume_watch: VolumeWatch::new(own),
     })
 }
 
@@ -126,9 +122,8 @@ fn finish_stop(world: &mut World, host: usize) -> bool {
         _ => return false,
     };
     match reason {
-        StopReason::Person | StopReason::Crash => world.disturbed_at = world.now,
+        StopReason::Person | StopReason::Crash => {}
         StopReason::Removed => world.hosts[host].refused = world.disk(host).owner,
-        StopReason::Move => oracle::check_move(world, host),
         // A damaged member does not wait for a quorum of the others, because it keeps its id and log.
         StopReason::Fetched => world.disk_mut(host).replace_store(),
     }
@@ -150,8 +145,6 @@ fn has_ended(world: &mut World) -> bool {
     }
     let mut unfinished = HOSTS.filter_map(|host| Some((host, oracle::unfinished(world, host)?)));
     match unfinished.next() {
-        // A move that the last mount has wrongly started needs time to show.
-        None if world.clusters.len() > 1 && world.now < CALM_AT + 10 * SECOND => return false,
         None => world.record(0, Event::Recovered),
         Some((host, _)) if oracle::needs_person(world) => world.record(host, Event::NeedsPerson),
         Some(_) if world.now < CALM_AT + RECOVERY_TIME => return false,

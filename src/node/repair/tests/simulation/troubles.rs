@@ -5,7 +5,7 @@ use rustix::io::Errno;
 use super::disk::{Defect, RESERVE_MIB, SEGMENT_MIB};
 use super::journal::Event;
 use super::world::{Cluster, GRACE, HOSTS, MOUNT_POINT, SECOND, StopReason, VOLUME, World};
-use super::{raft, repair};
+use super::{oracle, raft, repair};
 use crate::state::storage::FailureKind;
 
 /// At this time all volumes are mounted, all disks get room, and no further fault begins.
@@ -50,6 +50,7 @@ impl Troubles {
             for host in HOSTS {
                 mount(world, host);
                 free(world, host);
+                restart_on_volume(world, host);
             }
         } else if world.one_in(5 * SECOND) {
             let trouble = pick(world, self.theme);
@@ -132,6 +133,19 @@ fn mount(world: &mut World, host: usize) {
     if world.hosts[host].visible == MOUNT_POINT {
         world.hosts[host].visible = VOLUME;
         world.record(host, Event::VolumeMounted);
+    }
+}
+
+/// Follows "A late volume" in docs/reference/repair.md: restarts a member while the others are healthy.
+fn restart_on_volume(world: &mut World, host: usize) {
+    if !oracle::has_own_late_volume(world, host) || world.member(host).stop.is_some() {
+        return;
+    }
+    let cluster = world.cluster_of(host);
+    let is_healthy = |peer| world.is_up(cluster, peer) && oracle::trouble(world, peer).is_none();
+    if HOSTS.filter(|peer| *peer != host).all(is_healthy) {
+        world.record(host, Event::RestartedOnVolume);
+        world.begin_stop(host, StopReason::Person);
     }
 }
 

@@ -18,7 +18,7 @@ use crate::state::storage::FailureKind;
 pub(super) const SECOND: u64 = 4;
 /// Half the default, to keep the runs short.
 pub(super) const GRACE: u64 = 5 * SECOND;
-pub(super) const MAX_STOP_TIME: u64 = 3 * SECOND;
+const MAX_STOP_TIME: u64 = 3 * SECOND;
 pub(super) const HOSTS: Range<usize> = 0..3;
 
 /// Indexes of [`Host::disks`].
@@ -32,8 +32,6 @@ pub(super) fn duration(ticks: u64) -> Duration {
 /// Deliberate bugs that the checks must detect.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Fault {
-    /// Another cluster's volume counts as that of a former member.
-    MoveOntoAnyVolume,
     NoTrimWhenFull,
     /// A member is full as soon as its reserve cannot be refilled.
     FullWhenShort,
@@ -46,8 +44,6 @@ pub(super) struct World {
     pub(super) hosts: [Host; 3],
     /// A cluster's id is its index. There are several after all volumes were late.
     pub(super) clusters: Vec<Cluster>,
-    /// When a member last went down or found damage, for a cause outside the automation.
-    pub(super) disturbed_at: u64,
     pub(super) fault: Option<Fault>,
     pub(super) journal: Journal,
     epoch: Instant,
@@ -65,8 +61,6 @@ pub(super) struct Host {
     pub(super) down_until: u64,
     /// Until this time the member answers, but gets no entries.
     pub(super) lags_until: u64,
-    /// When the member last had all acknowledged writes.
-    pub(super) current_at: u64,
     /// The reply of a member that is still starting.
     pub(super) reply: Option<PeerState>,
     /// The ids of `StartMode::AfterRemoval`.
@@ -80,7 +74,6 @@ pub(super) struct Member {
     pub(super) cluster: usize,
     pub(super) level: DiskLevel,
     pub(super) log_damage: Option<FailureKind>,
-    pub(super) is_leaving: bool,
     /// The index of the last snapshot that did not fit.
     pub(super) refused_index: u64,
     /// A stopping member votes and replies until this time.
@@ -93,7 +86,6 @@ pub(super) enum StopReason {
     Crash,
     Removed,
     Fetched,
-    Move,
 }
 
 #[derive(Default)]
@@ -101,7 +93,6 @@ pub(super) struct Cluster {
     /// The id that is listed with each host's URL, or 0.
     pub(super) ids: [u64; 3],
     pub(super) is_voter: [bool; 3],
-    pub(super) removed: Vec<u64>,
     pub(super) leader: Option<usize>,
     pub(super) acknowledged: u64,
     pub(super) keys_mib: u64,
@@ -125,7 +116,6 @@ impl World {
             now: 0,
             hosts: Default::default(),
             clusters: Vec::new(),
-            disturbed_at: 0,
             fault,
             journal: Journal::default(),
             epoch: Instant::now(),
