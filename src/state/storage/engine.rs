@@ -428,11 +428,10 @@ impl Engine {
 
     fn fail(&self, error: StorageError) -> StorageError {
         let is_first = self.failure.set(error.clone()).is_ok();
-        let failure = error.failure();
-        if is_first && failure.kind == FailureKind::Full {
+        if is_first && error.failure().kind == FailureKind::Full {
             SpaceReserve::record_failed_flush();
         }
-        if failure.is_of_a_read() {
+        if error.is_of_a_read() {
             return self.present().damage.note(error);
         }
         error

@@ -69,8 +69,8 @@ impl Engine {
     /// Keeps a copy of the state that `stele snapshot restore` can read, and returns its folder.
     pub(crate) fn set_copy_aside(&self) -> Result<PathBuf, StorageError> {
         let current = self.dirs.lock().current();
-        let failed = |error: OpenError| StorageError::files(&current, &io::Error::other(error));
-        let folder = unused_folder(parent_of(&current)).map_err(failed)?;
+        let dir = parent_of(&current);
+        let folder = unused_folder(dir).map_err(|error| StorageError::files(dir, &error))?;
         let snap = folder.join(MEMBER).join(SNAP);
         create_dir_durably(&snap).map_err(|error| StorageError::files(&snap, &error))?;
         self.checkpoint(&folder.join(MEMBER).join(STATE))?;
@@ -80,14 +80,14 @@ impl Engine {
 }
 
 fn set_aside(dir: &Path, is_moved: impl Fn(&str) -> bool) -> Result<(), OpenError> {
-    move_entries(dir, &unused_folder(dir)?, is_moved)
+    move_entries(dir, &unused_folder(dir).map_err(at(dir))?, is_moved)
 }
 
 /// The first unused subfolder of `set-aside`, `set-aside-2`, and so on.
-fn unused_folder(dir: &Path) -> Result<PathBuf, OpenError> {
+fn unused_folder(dir: &Path) -> io::Result<PathBuf> {
     let mut folder = dir.join(SET_ASIDE);
     let mut number = 1;
-    while exists(&folder)? {
+    while folder.try_exists()? {
         number += 1;
         folder = dir.join(format!("{SET_ASIDE}-{number}"));
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use rustix::io::Errno;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FailureKind {
+pub enum FailureKind {
     /// A file has wrong content, or is missing.
     Corrupt,
     /// The device or the file system cannot read a file. That may pass.
@@ -32,7 +32,8 @@ const KINDS: [(Errno, FailureKind); 6] = [
 const CORRUPTION_TEXTS: [&str; 2] = ["Corruption: ", "Column family not found"];
 
 /// RocksDB's words for a failure of a file that it has read, and not written.
-const READING_TEXTS: [&str; 3] = ["Corruption: ", "random read", "While pread"];
+pub(in crate::state::storage) const READING_TEXTS: [&str; 3] =
+    ["Corruption: ", "random read", "While pread"];
 
 impl FailureKind {
     pub(crate) fn of(error: &io::Error) -> FailureKind {
@@ -80,25 +81,25 @@ pub(crate) struct DiskFailure {
 }
 
 impl DiskFailure {
-    /// RocksDB's C API gives an error only as text, and so does `StorageError::Files`.
+    /// RocksDB's C API gives an error only as text, and so does the file `DAMAGED`.
     pub(in crate::state::storage) fn parse(text: &str) -> DiskFailure {
         let mut names =
             text.rsplit(|letter: char| !letter.is_ascii_alphanumeric() && letter != '.');
-        let is_data_file = |name: &&str| {
-            let extension = Path::new(name).extension();
-            extension.is_some_and(|extension| extension == "sst" || extension == "blob")
-        };
         DiskFailure {
             kind: FailureKind::of_text(text),
-            file: names.find(is_data_file).map(str::to_owned),
+            file: names.find_map(|name| data_file_name(Path::new(name))),
             text: text.to_owned(),
         }
     }
+}
 
-    /// A write of RocksDB also fails if a merge has met a damaged file. This tells the two apart.
-    pub(in crate::state::storage) fn is_of_a_read(&self) -> bool {
-        READING_TEXTS.iter().any(|words| self.text.contains(words))
+/// The last part of `path`, if that is a table or a blob file.
+pub(in crate::state::storage) fn data_file_name(path: &Path) -> Option<String> {
+    let extension = path.extension()?;
+    if extension != "sst" && extension != "blob" {
+        return None;
     }
+    Some(path.file_name()?.to_string_lossy().into_owned())
 }
 
 #[cfg(test)]
@@ -152,6 +153,43 @@ mod tests {
         ] {
             let error = io::Error::new(kind, "at some path");
             assert_eq!(FailureKind::of(&error), expected, "{kind}");
+        }
+    }
+
+    /// A temporary file that ends early must start no repair of the store.
+    #[test]
+    fn an_error_of_the_stores_files_is_no_damage_without_a_number() {
+        for (kind, expected) in [
+            (io::ErrorKind::StorageFull, Full),
+            (io::ErrorKind::QuotaExceeded, Full),
+            (io::ErrorKind::UnexpectedEof, Other),
+            (io::ErrorKind::NotFound, Other),
+        ] {
+            let error = StorageError::files(Path::new("/data"), &kind.into());
+            assert_eq!(error.failure().kind, expected, "{kind}");
+        }
+    }
+
+    #[test]
+    fn the_words_in_a_path_decide_nothing() {
+        for words in [
+            "No space left on device",
+            "Input/output error",
+            "No such file or directory",
+            "Corruption: ",
+        ] {
+            let path = format!("/old.sst/after: {words}/CURRENT");
+            let path = Path::new(&path);
+            for (error, kind) in [
+                (StorageError::files(path, &Errno::ACCESS.into()), Other),
+                (StorageError::files(path, &Errno::IO.into()), Unreadable),
+                (StorageError::files(path, &Errno::NOSPC.into()), Full),
+                (StorageError::damaged(path, "names no MANIFEST"), Corrupt),
+            ] {
+                let failure = error.failure();
+                assert_eq!((failure.kind, failure.file), (kind, None), "{error}");
+                assert!(!error.is_of_a_read(), "{error}");
+            }
         }
     }
 
