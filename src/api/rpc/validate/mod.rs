@@ -22,9 +22,8 @@ use crate::proto::etcdserverpb::{
 
 /// The maximum nesting depth of transactions, counting the outermost one.
 ///
-/// An accepted request must be decodable from the raft log, and prost decodes at most 100 nested
-/// messages. Each level takes two messages (the transaction and its operation), and the log entry
-/// takes one. That makes 97 for 48 levels. etcd limits nesting only through `--max-txn-ops`, which
+/// prost decodes at most 100 nested messages, and each level takes two: the transaction and its
+/// operation. This limit is just below that. etcd limits nesting only through `--max-txn-ops`, which
 /// allows 128 levels by default (TXN-28).
 const MAX_TXN_DEPTH: usize = 48;
 

@@ -69,7 +69,7 @@ fn ranges_of_deletes_join() {
     }
 }
 
-/// TXN-28, up to the depth that can be decoded from the log.
+/// TXN-28, up to the depth that prost decodes.
 #[test]
 fn nesting_ends_before_the_decoder_gives_up() {
     let nest = |op, _| nested(&[op], &[]);

@@ -222,7 +222,6 @@ impl Consensus {
             checked = entries::check_proposal(&mut header, &body, &inner.published);
         }
         checked.map_err(|reason| match reason {
-            Unproposable::TooDeep => ProposeError::TooLarge,
             Unproposable::Unknown => ProposeError::NotCapable,
             Unproposable::BesideEtcd(error) => ProposeError::Rejected(error),
         })?;

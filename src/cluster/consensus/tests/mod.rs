@@ -231,24 +231,20 @@ async fn the_limit_is_on_the_encoded_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_that_is_too_deep_to_decode_is_refused() {
+async fn a_transaction_beyond_the_depth_of_prost_is_applied() {
     let member = new_member().await;
     let around = |op| TxnRequest {
         success: vec![RequestOp { request: op }],
         ..TxnRequest::default()
     };
-    let with_put = around(Some(Op::RequestPut(put("k", "v"))));
-    for mut txn in [TxnRequest::default(), around(None), with_put] {
-        for _ in 0..52 {
-            txn = around(Some(Op::RequestTxn(txn)));
-            let body = Some(txn.clone().into());
-            let encoded = Command { header: None, body }.encode_to_vec();
-            let is_undecodable = Command::decode(&encoded[..]).is_err();
-            let refusal = member.propose(txn.clone()).await.err();
-            assert_eq!(refusal, is_undecodable.then_some(ProposeError::TooLarge));
-        }
-        assert!(member.propose(txn).await.is_err());
+    let mut txn = around(Some(Op::RequestPut(put("k", "v"))));
+    for _ in 0..52 {
+        txn = around(Some(Op::RequestTxn(txn)));
     }
+    assert!(TxnRequest::decode(&txn.encode_to_vec()[..]).is_err());
+
+    member.propose(txn).await.unwrap();
+    assert_eq!(member.values("k").len(), 1);
     assert!(!member.consensus.has_failed());
 }
 
