@@ -65,24 +65,12 @@ impl<'a> Check<'a> {
         self.rules().keys(access, key, range_end)
     }
 
-    pub fn lease(&self, access: Access, id: i64) -> Result<(), Denied> {
-        self.rules().lease(access, id)
-    }
-
     pub fn key_set<K: AsRef<[u8]>, E: From<Denied>>(
         &self,
         access: Access,
         seek: impl FnMut(&[u8]) -> Result<Option<K>, E>,
     ) -> Result<(), E> {
         self.rules().key_set(access, seek)
-    }
-
-    pub fn put(&self, request: &PutRequest) -> Result<(), Denied> {
-        self.rules().put(request)
-    }
-
-    pub fn delete_range(&self, request: &DeleteRangeRequest) -> Result<(), Denied> {
-        self.rules().delete_range(request)
     }
 
     pub fn txn(&self, request: &TxnRequest) -> Result<(), Denied> {

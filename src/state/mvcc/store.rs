@@ -11,7 +11,6 @@ use bytes::Bytes;
 
 use super::indexes::size::Size;
 use super::indexes::usage::UsageReader;
-use super::reading::events::{self, RevisionLimit};
 use super::reading::select::{self, OnProgress};
 use super::reading::values::Values;
 use super::revision::FIRST_MAIN;
@@ -20,7 +19,7 @@ use super::shared::Shared;
 use super::whole_store::hash;
 use super::whole_store::scan::Changes;
 use super::writing::key_state::KeyState;
-use super::{EventsPage, EventsRequest, HashKv, KeyRange, RangeResult, ReadError, View, Writer};
+use super::{HashKv, KeyRange, RangeResult, ReadError, View, Writer};
 use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
 use crate::proto::space::{
     ChildrenRequest, ChildrenResponse, QuotaStatus, Usage, UsageResponse, WriteRate,
@@ -328,15 +327,6 @@ impl Store {
     /// the history of a committed compaction that has not begun to remove rows.
     pub(crate) fn view_with_history(&self) -> Result<View, ReadError> {
         View::with_history(&self.shared)
-    }
-
-    /// Reads a page of events from the log. A page contains only whole revisions, and at least one
-    /// if any is available.
-    pub fn events(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
-        let view = self.view_with_history()?;
-        let mut rows = view.event_rows();
-        rows.compacted_revision = rows.compacted_revision.max(self.compacted_revision());
-        events::read(rows, request, RevisionLimit::NONE)
     }
 
     /// The number of watchers that want previous values, as counted by the watch hub. The store

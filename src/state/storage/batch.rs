@@ -107,11 +107,6 @@ impl Batch {
         self.operations.is_empty()
     }
 
-    /// The number of operations.
-    pub fn len(&self) -> usize {
-        self.operations.len()
-    }
-
     /// The size of all keys and values.
     pub fn byte_size(&self) -> usize {
         self.buffer.len() + self.shared_bytes

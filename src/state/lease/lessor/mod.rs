@@ -276,16 +276,8 @@ impl Lessor {
         }
     }
 
-    /// Restarts the lease's TTL unless it has expired. Meaningful only on the leader, after
-    /// [`Lessor::lead`].
-    pub fn renew(&self, id: i64, now: Instant) -> Renewal {
-        let mut state = self.state.lock();
-        let term = state.term;
-        state.renew(id, term, now)
-    }
-
-    /// Renews leases for the leader of `term`, which need not have called [`Lessor::lead`] yet.
-    /// Returns `None` if this member has led a later term.
+    /// Restarts the TTLs of the leases that have not expired, for the leader of `term`. It need not
+    /// have called [`Lessor::lead`] yet. Returns `None` if this member has led a later term.
     pub fn renew_in_term(
         &self,
         term: u64,
@@ -360,12 +352,6 @@ impl Lessor {
         };
         // No value is ever sent: the wait ends when the sender is dropped.
         let _ = gone.await;
-    }
-
-    /// Returns `None` if the lease is unknown or has expired.
-    pub fn remaining(&self, id: i64, now: Instant) -> Option<Remaining> {
-        let lease = *self.state.lock().leases.get(&id)?;
-        (lease.end > now).then(|| lease.remaining(now))
     }
 
     /// `None` once the lease is revoked. Unlike the deadline, this is the same on every member.

@@ -58,6 +58,18 @@ impl Lessor {
         self.apply(&change, at(0.0));
     }
 
+    /// Renews one lease, in the last term that this member has led.
+    pub(crate) fn renew(&self, id: i64, now: Instant) -> Renewal {
+        let term = self.state.lock().term;
+        self.renew_in_term(term, &[id], || now).unwrap().remove(0)
+    }
+
+    /// Returns `None` if the lease is unknown or has expired.
+    pub(crate) fn remaining(&self, id: i64, now: Instant) -> Option<Remaining> {
+        let lease = *self.state.lock().leases.get(&id)?;
+        (lease.end > now).then(|| lease.remaining(now))
+    }
+
     /// The remaining and the granted seconds.
     fn ttl(&self, id: i64, seconds: f64) -> Option<(i64, i64)> {
         let left = self.remaining(id, at(seconds))?;

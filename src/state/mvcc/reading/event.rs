@@ -29,7 +29,7 @@ pub struct Event {
     pub encoded: Bytes,
     pub without_prev_len: usize,
     /// True if the event's `prev_kv` was left out, because it is large or was not requested.
-    /// [`Store::events`](crate::state::mvcc::Store::events) can read the complete event.
+    /// The log has the complete event.
     pub lacks_prev: bool,
 }
 
@@ -50,7 +50,7 @@ pub struct RevisionEvents {
     pub revision: i64,
     pub events: Vec<Event>,
     /// Set if there are too many events to keep in memory. `events` is then empty, and watchers of
-    /// these keys read the events with [`Store::events`](crate::state::mvcc::Store::events).
+    /// these keys read the events from the log.
     pub in_log: Option<ChangedKeys>,
 }
 

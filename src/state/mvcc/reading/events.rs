@@ -26,7 +26,7 @@ const PLACEHOLDER: Event = Event {
 
 /// Selects the events to read from the log.
 #[derive(Clone, Copy)]
-pub struct EventsRequest<'a> {
+pub(crate) struct EventsRequest<'a> {
     pub from_revision: i64,
     /// The page ends once it has reached `max_revisions` or `max_bytes`, but never in the middle of
     /// a revision. Events that are filtered out also count towards these limits.
@@ -53,7 +53,7 @@ impl EventsRequest<'static> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EventsPage {
+pub(crate) struct EventsPage {
     /// Consecutive revisions.
     pub revisions: Vec<RevisionEvents>,
     /// Where the next page begins.
@@ -69,11 +69,19 @@ pub(crate) struct RevisionLimit {
     pub(crate) bytes: usize,
 }
 
-impl RevisionLimit {
-    pub(crate) const NONE: RevisionLimit = RevisionLimit {
-        events: usize::MAX,
-        bytes: usize::MAX,
-    };
+#[cfg(test)]
+impl crate::state::mvcc::Store {
+    /// Reads a page of the current history, however large its revisions are.
+    pub(crate) fn events(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
+        let view = self.view_with_history()?;
+        let mut rows = view.event_rows();
+        rows.compacted_revision = rows.compacted_revision.max(self.compacted_revision());
+        let unlimited = RevisionLimit {
+            events: usize::MAX,
+            bytes: usize::MAX,
+        };
+        read(rows, request, unlimited)
+    }
 }
 
 /// Reads a page of the log. The page ends before a revision whose wanted events exceed `limit`, so

@@ -270,7 +270,7 @@ impl Pair {
                     assert_eq!(deleted as usize, expected.len());
                     let leases = previous.iter().map(|previous| previous.lease);
                     assert!(leases.eq(expected.iter().map(|expected| expected.lease)));
-                    let encoded = staged.all_encoded(previous).unwrap().into_iter();
+                    let encoded = previous.iter().map(|pair| staged.encoded(pair).unwrap());
                     let decoded = encoded.map(|record| KeyValue::decode(record).unwrap());
                     assert_eq!(decoded.collect::<Vec<_>>(), expected);
                     count += expected.len();

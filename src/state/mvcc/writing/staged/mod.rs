@@ -27,7 +27,6 @@ use crate::state::mvcc::indexes::size::Size;
 use crate::state::mvcc::range::KeyRange;
 use crate::state::mvcc::reading::event::Event;
 use crate::state::mvcc::reading::select;
-use crate::state::mvcc::reading::unread::Unread;
 use crate::state::mvcc::reading::values::Values;
 use crate::state::mvcc::reading::view::{self, Reads, View};
 use crate::state::mvcc::revision::{CommandPosition, Revision};
@@ -105,22 +104,9 @@ impl<'a> Staged<'a> {
     }
 
     /// The whole record of a replaced or deleted pair.
-    pub fn encoded(&self, previous: &Previous) -> Result<Bytes, StorageError> {
+    #[cfg(test)]
+    pub(crate) fn encoded(&self, previous: &Previous) -> Result<Bytes, StorageError> {
         self.values().resolve(previous.stored.clone())
-    }
-
-    /// The whole records of deleted pairs.
-    pub fn all_encoded(&self, previous: Vec<Previous>) -> Result<Vec<Bytes>, StorageError> {
-        let stored = previous.into_iter().map(|previous| previous.stored);
-        self.values().resolve_all(stored.collect())
-    }
-
-    /// Like [`Staged::all_encoded`], but leaves the large values for another thread to read later.
-    pub fn unread(&self, previous: Vec<Previous>) -> Result<Unread, StorageError> {
-        let stored = previous.into_iter();
-        let stored = stored.map(|previous| self.values().resolve_staged(previous.stored));
-        let snapshot = self.committed.generation.snapshot().into();
-        Ok(Unread::new(snapshot, stored.collect::<Result<_, _>>()?))
     }
 
     /// Puts a key. Returns the previous key-value pair, if the key existed.
