@@ -13,7 +13,8 @@ use super::format::{
 };
 use super::writing::{expired, last_segment, oldest_retained};
 use super::*;
-use crate::formats::entries::{encode, in_first_format};
+use crate::formats::earlier::tests::first_format_entry;
+use crate::formats::entries::encode;
 use crate::formats::snapshot::{self, Piece};
 use crate::formats::wal::Entry;
 use crate::proto::etcdserverpb::PutRequest;
@@ -300,8 +301,8 @@ fn a_login_of_either_format_is_withheld() {
         auth_revision: 1,
     });
     for entry in [
-        encode(Header::default(), login.clone(), || None),
-        in_first_format(Header::default(), login),
+        encode(Header::default(), login, || None),
+        first_format_entry("login"),
     ] {
         let archived = ArchivedEntry::of(entry);
         assert!(archived.at(1).is_none() && archived.is_proposal());

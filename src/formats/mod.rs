@@ -10,9 +10,11 @@
 //!  state <─── snapshot ──> etcd's rows <─ bolt ─> the database file ┘   directories
 //! ```
 //!
-//! `salvage` makes a snapshot file of what is sound in a damaged data directory.
+//! `salvage` makes a snapshot file of what is sound in a damaged data directory. `earlier` reads
+//! the formats that stele no longer writes.
 
 pub(crate) mod bolt;
+pub(crate) mod earlier;
 pub(crate) mod entries;
 pub(crate) mod export;
 pub(crate) mod import;

@@ -3,7 +3,7 @@
 //!
 //! Each `.tar.gz` file in `archives` holds a directory written by a real release, and that
 //! release's responses to queries about the data. `make.sh` and `make-cluster.sh` create the
-//! archives. Each new format needs new archives.
+//! archives. Each new format needs new archives, and a row in `src/formats/earlier/mod.rs`.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|

@@ -1,7 +1,7 @@
 //! The tag that says which client has sent a swap. Members take turns by it (`cluster::turns`).
 //!
-//! The tag is a field of the extension that `stele.Command` lacks, so etcd and earlier releases
-//! skip it. It is no part of the command: the machine never sees it.
+//! The tag is a field of the extension that `stele.Command` lacks, so the decoder skips it, as
+//! etcd does. It is no part of the command: the machine never sees it.
 
 use std::net::IpAddr;
 

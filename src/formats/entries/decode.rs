@@ -14,6 +14,7 @@ use super::messages::{
     V2Request, field,
 };
 use super::{EntryError, is_checked_at_apply, txn};
+use crate::formats::earlier::first_format;
 use crate::formats::snapshot::parse_version;
 use crate::formats::wal::{Entry, EntryType};
 use crate::proto::JsonMember;
@@ -53,17 +54,20 @@ impl Default for EntryDecoder {
 impl EntryDecoder {
     /// Returns `None` if the entry has no effect.
     pub fn command(&self, entry: &Entry) -> Decoded<Option<Command>> {
+        if let Some(encoded) = first_format::command_in(entry) {
+            let command = Command::decode(encoded)?;
+            version::read(&command)?;
+            return Ok(Some(command));
+        }
+
         match entry.entry_type {
             EntryType::EntryConfChangeV2 => Err(EntryError::JointChange),
             EntryType::EntryConfChange => self.member_change(&entry.data).map(Some),
             EntryType::EntryNormal if entry.data.is_empty() => Ok(None),
-            EntryType::EntryNormal if entry.context.is_empty() => {
-                match self.request(&entry.data, entry.term) {
-                    Err(error @ EntryError::Protobuf(_)) => self.repaired_request(entry, error),
-                    decoded => decoded,
-                }
-            }
-            EntryType::EntryNormal => first_format(&entry.data).map(Some),
+            EntryType::EntryNormal => match self.request(&entry.data, entry.term) {
+                Err(error @ EntryError::Protobuf(_)) => self.repaired_request(entry, error),
+                decoded => decoded,
+            },
         }
     }
 
@@ -91,11 +95,6 @@ impl EntryDecoder {
                 (field::EXTENSION, content) => extension = Some(Command::decode(content)?),
                 other => request = Some(other),
             }
-        }
-        if header.is_etcd_format {
-            // During an import from etcd, an earlier release converted this entry to stele's own
-            // format (`first_format`), but left the entry's `context` empty.
-            return first_format(data).map(Some);
         }
         let (number, content) = request.ok_or(UnknownCommand::Body)?;
         let is_from_stele = extension.is_some();
@@ -203,10 +202,10 @@ impl EntryDecoder {
 
     fn member_change(&self, data: &Bytes) -> Decoded<Command> {
         let change = ConfChange::decode(data.clone())?;
-        let context = match change.context.first() {
-            None => ChangeContext::default(),
-            Some(b'{') => serde_json::from_slice(&change.context)?,
-            Some(_) => return first_format(&change.context),
+        let context = if change.context.is_empty() {
+            ChangeContext::default()
+        } else {
+            serde_json::from_slice(&change.context)?
         };
         let kind = match change.kind {
             ConfChange::ADD_VOTER if context.is_promote => Kind::Promote,
@@ -234,9 +233,6 @@ impl EntryDecoder {
 
 /// The id by which a proposer recognises its entry. It is read without decoding the command.
 pub fn proposal_id(entry: &Entry) -> Option<u64> {
-    if let Ok(context) = entry.context.as_ref().try_into() {
-        return Some(u64::from_be_bytes(context));
-    }
     if entry.entry_type != EntryType::EntryNormal {
         return Some(ConfChange::decode(entry.data.clone()).ok()?.proposal_id);
     }
@@ -252,11 +248,9 @@ const ID_KEY: u8 = 1 << 3;
 
 /// Whether an entry of either format is a login, and so has the secret of a token.
 pub(crate) fn is_login(entry: &Entry) -> bool {
-    /// `Command.login` of the first format.
-    const LOGIN: u32 = 1305;
     let mut found = fields::delimited(&entry.data).map_while(Result::ok);
     entry.entry_type == EntryType::EntryNormal
-        && found.any(|(number, _)| matches!(number, field::AUTHENTICATE | LOGIN))
+        && found.any(|(number, _)| matches!(number, field::AUTHENTICATE | first_format::LOGIN))
 }
 
 /// Whether an entry from etcd's log may change the list of members or the cluster version. Such an
@@ -269,12 +263,6 @@ pub(crate) fn is_about_members(entry: &Entry) -> bool {
     ];
     let mut found = fields::delimited(&entry.data).flatten();
     entry.entry_type != EntryType::EntryNormal || found.any(|(number, _)| FIELDS.contains(&number))
-}
-
-fn first_format(data: &Bytes) -> Decoded<Command> {
-    let command = Command::decode(data.clone())?;
-    version::read(&command)?;
-    Ok(command)
 }
 
 fn in_etcd_format(header: Header, body: Body) -> Command {

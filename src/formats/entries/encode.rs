@@ -208,7 +208,7 @@ fn conf_change(proposal_id: u64, change: &MemberChange) -> Entry {
     })
 }
 
-pub(super) fn entry_of(change: &ConfChange) -> Entry {
+fn entry_of(change: &ConfChange) -> Entry {
     Entry {
         entry_type: EntryType::EntryConfChange,
         data: change.encode_to_vec().into(),

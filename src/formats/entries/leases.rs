@@ -1,12 +1,10 @@
 //! Finds the lease that an entry grants or revokes, without decoding other commands.
 
 use super::messages::field;
+use crate::formats::earlier::first_format;
 use crate::formats::wal::{Entry, EntryType};
 use crate::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use crate::proto::{codec, fields};
-
-/// `Command.lease_expiry` of the first format. Its id has the field number of a revocation's id.
-const LEASE_EXPIRY: u32 = 1303;
 
 /// An attempt to grant or revoke a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +28,7 @@ pub(crate) fn lease_entry(entry: &Entry) -> Option<LeaseEntry> {
                 let grant: LeaseGrantRequest = codec::decode(content()).ok()?;
                 (grant.id, Some(grant.ttl))
             }
-            field::LEASE_REVOKE | LEASE_EXPIRY => {
+            field::LEASE_REVOKE | first_format::LEASE_EXPIRY => {
                 let revocation: LeaseRevokeRequest = codec::decode(content()).ok()?;
                 (revocation.id, None)
             }
@@ -43,7 +41,8 @@ pub(crate) fn lease_entry(entry: &Entry) -> Option<LeaseEntry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::formats::entries::{encode, in_first_format};
+    use crate::formats::earlier::tests::first_format_entry;
+    use crate::formats::entries::encode;
     use crate::proto::etcdserverpb::PutRequest;
     use crate::state::machine::command::{Body, Header, LeaseExpiry};
 
@@ -54,22 +53,28 @@ mod tests {
             ..PutRequest::default()
         };
         let found = |id, ttl_seconds| Some(LeaseEntry { id, ttl_seconds });
-        let cases: [(Body, _); 4] = [
+        let cases: [(Body, _, _); 4] = [
             (
-                LeaseGrantRequest { ttl: 60, id: 7 }.into(),
-                found(7, Some(60)),
+                LeaseGrantRequest { ttl: 1, id: 7 }.into(),
+                "lease grant",
+                found(7, Some(1)),
             ),
-            (LeaseRevokeRequest { id: -7 }.into(), found(-7, None)),
-            (LeaseExpiry { id: 7, term: 3 }.into(), found(7, None)),
-            (put.into(), None),
+            (
+                LeaseRevokeRequest { id: -7 }.into(),
+                "lease revoke with a negative id",
+                found(-7, None),
+            ),
+            (
+                LeaseExpiry { id: 7, term: 2 }.into(),
+                "lease expiry",
+                found(7, None),
+            ),
+            (put.into(), "put with a lease", None),
         ];
-        for (body, expected) in cases {
-            let in_etcd_format = encode(Header::default(), body.clone(), || None);
-            assert_eq!(lease_entry(&in_etcd_format), expected, "{body:?}");
-            assert_eq!(
-                lease_entry(&in_first_format(Header::default(), body)),
-                expected
-            );
+        for (body, name, expected) in cases {
+            let in_etcd_format = encode(Header::default(), body, || None);
+            assert_eq!(lease_entry(&in_etcd_format), expected, "{name}");
+            assert_eq!(lease_entry(&first_format_entry(name)), expected, "{name}");
         }
     }
 }

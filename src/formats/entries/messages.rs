@@ -107,8 +107,7 @@ pub(super) struct ConfChange {
     pub(super) kind: i32,
     #[prost(uint64, tag = "3")]
     pub(super) member_id: u64,
-    /// A [`ChangeContext`] in JSON, or nothing for a removal. In the entry format of stele's
-    /// earlier releases, it is a `stele.Command`.
+    /// A [`ChangeContext`] in JSON, or nothing for a removal.
     #[prost(bytes = "bytes", tag = "4")]
     pub(super) context: Bytes,
 }

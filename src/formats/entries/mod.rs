@@ -21,9 +21,8 @@
 //! and etcd writes the fields in the order of their numbers. Requests with a higher number than the
 //! header's differ only if stele adds the extension.
 //!
-//! Stored logs and archives may also have entries in the *first format*, which is only read: a
-//! `stele.Command`, with the proposal's id in the entry's `context`. Entries in etcd's format have an
-//! empty `context`, which tells the two formats apart.
+//! Stored logs and archives may also have entries in the *first format*, which
+//! [`earlier`](super::earlier) recognises.
 
 mod beside_etcd;
 mod client_tag;
@@ -48,8 +47,6 @@ pub(crate) use encode::encode;
 pub(crate) use error::EntryError;
 pub(crate) use leases::{LeaseEntry, lease_entry};
 pub(crate) use proposing::{Unproposable, check_proposal, encode_proposal};
-#[cfg(test)]
-pub(crate) use tests::first_format::in_first_format;
 
 use crate::state::machine::command::Body;
 

@@ -38,8 +38,8 @@ pub(crate) enum Unfit {
     )]
     Quota(String),
     #[error(
-        "an earlier release of stele has written this state or is still a member, and etcd cannot \
-         read its entries; run this release on all members first"
+        "an earlier release of stele has written this state, and etcd cannot read its entries; \
+         run this release on all members first"
     )]
     FirstFormat,
     #[error(
@@ -111,7 +111,8 @@ pub(super) fn check_entries(state: &Contents, entries: &[Entry]) -> Result<(), U
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::formats::entries::{encode, in_first_format};
+    use crate::formats::earlier::tests::first_format_entry;
+    use crate::formats::entries::encode;
     use crate::proto::authpb::Permission;
     use crate::proto::etcdserverpb::request_op::Request as Op;
     use crate::proto::etcdserverpb::{
@@ -213,7 +214,8 @@ mod tests {
         let member_change = |term| entry(term, Body::MemberChange(MemberChange::default()));
         for (entries, is_fit) in [
             (vec![entry(3, put()), Entry::default()], true),
-            (vec![in_first_format(header(), put())], false),
+            (vec![first_format_entry("put")], false),
+            (vec![first_format_entry("imported auth enable")], false),
             (vec![entry(3, Body::QuotaSet(Default::default()))], false),
             (vec![grant("b"), grant("b")], true),
             (vec![grant("b"), grant("c")], false),

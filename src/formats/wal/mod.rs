@@ -38,7 +38,6 @@ mod disk;
 mod error;
 mod index;
 mod log;
-pub(crate) mod raft_engine;
 mod reader;
 mod record;
 mod recovery;

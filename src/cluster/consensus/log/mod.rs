@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use super::error::ConsensusStartError;
 use super::replica::{Recovered, StoredLog};
+use crate::formats::earlier::raft_engine::OldFiles;
 use crate::formats::entries::adding_founder;
-use crate::formats::wal::raft_engine::OldFiles;
 use crate::formats::wal::{
     Entry, HardState, LogHistory, Losses, Metadata, Wal, WalError, WalSettings,
 };

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::commands::check_shape;
+use crate::formats::earlier::first_format;
 use crate::formats::entries::messages::field;
 use crate::formats::entries::txn;
 use crate::formats::wal::{Entry, EntryType};
@@ -29,7 +30,7 @@ pub(crate) enum EtcdHazard {
 
 /// `None` if etcd applies the entry as stele does.
 pub(crate) fn etcd_hazard(entry: &Entry) -> Option<EtcdHazard> {
-    if !entry.context.is_empty() {
+    if first_format::command_in(entry).is_some() {
         return Some(EtcdHazard::Likely);
     }
     if entry.entry_type != EntryType::EntryNormal {
@@ -84,8 +85,8 @@ impl EtcdReplay<'_> {
         let skips_ranges = self.state.version.is_none_or(|it| it.release() < (3, 7));
         let has_hazard = etcd_hazard(entry).is_some();
         match body {
-            _ if !header.is_etcd_format => true,
-            // The release 931e005 did not mark such transactions.
+            _ if first_format::command_in(entry).is_some() => true,
+            // Old logs have such transactions without the mark in their header.
             Body::Txn(txn) if !header.is_from_etcd && check_shape(txn, skips_ranges).is_err() => {
                 true
             }

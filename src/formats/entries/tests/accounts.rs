@@ -98,7 +98,7 @@ fn an_inverted_range_gets_the_answer_of_etcds_tree_unless_stele_has_proposed_it(
             let header = fixture.header_of(user);
             let checked = check_beside_etcd(&request, &header, &fixture.machine.published());
             assert_eq!(checked, expected, "{user} in 3.{minor}");
-            // An earlier release may have proposed it, and has then applied it.
+            // A stored log may have it from before this check, and it was applied then.
             let entry = encode(header, request.clone().into(), || None);
             fixture.apply(entry).unwrap();
         }

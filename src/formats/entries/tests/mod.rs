@@ -1,9 +1,8 @@
-//! Tests of both entry formats (etcd's, and the *first format* of stele's earlier releases), and of
+//! Tests of both entry formats (etcd's, and the *first format*, which is only read), and of
 //! how the machine applies entries when another member may run etcd. `tests/mixed` covers the same
 //! kinds of entries in a cluster with real etcd.
 
 mod accounts;
-pub(super) mod first_format;
 
 use std::sync::Arc;
 
@@ -14,6 +13,7 @@ use prost::encoding::message;
 use super::beside_etcd::commands::{check_beside_etcd, check_beside_etcd_3_5};
 use super::messages::{Attributes, InternalLogin, MemberAttributes, field};
 use super::*;
+use crate::formats::earlier::tests::{first_format_entries, first_format_entry};
 use crate::formats::wal::Entry;
 use crate::proto::authpb::Permission;
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -214,6 +214,7 @@ fn release(minor: u32) -> Version {
     }
 }
 
+/// Add a new command at the end, because the samples of the first format have this order.
 fn every_command() -> Vec<Body> {
     let checkpoint = LeaseCheckpoint {
         id: 7,
@@ -253,11 +254,18 @@ fn every_command() -> Vec<Body> {
         .into(),
         Login {
             user: "u".to_owned(),
-            secret: "s".to_owned(),
+            secret: "hidden".to_owned(),
             auth_revision: 5,
         }
         .into(),
-        publish(1).into(),
+        Publish {
+            version: Some(Version {
+                commands: 5,
+                ..release(7)
+            }),
+            ..publish(1)
+        }
+        .into(),
         release(6).into(),
         Downgrade {
             target: Some(release(6)),
@@ -288,25 +296,72 @@ fn every_command() -> Vec<Body> {
 }
 
 #[test]
-fn every_command_is_read_back_from_both_formats() {
+fn every_command_is_read_back() {
     let user = AuthInfo {
         user: "alice".into(),
         auth_revision: 4,
     };
     let header = Origin::User(user).header(u64::MAX);
     for body in every_command() {
-        let first = in_first_format(header.clone(), body.clone());
-        let current = encode(header.clone(), body.clone(), || None);
-        assert!(current.context.is_empty());
-        for (entry, is_etcd_format) in [(first, false), (current, true)] {
-            assert_eq!(proposal_id(&entry), Some(u64::MAX), "{body:?}");
-            let command = decode(entry).unwrap().unwrap();
-            let read = command.header.unwrap();
-            assert_eq!(command.body.as_ref(), Some(&body));
-            assert_eq!(read.is_etcd_format, is_etcd_format);
-            assert!(is_etcd_format || !read.is_member, "{body:?}");
-            assert!(read.is_member || read.username == "alice", "{body:?}");
-        }
+        let entry = encode(header.clone(), body.clone(), || None);
+        assert!(entry.context.is_empty());
+        assert_eq!(proposal_id(&entry), Some(u64::MAX), "{body:?}");
+        let command = decode(entry).unwrap().unwrap();
+        let read = command.header.unwrap();
+        assert_eq!(command.body.as_ref(), Some(&body));
+        assert!(read.is_etcd_format);
+        assert!(read.is_member || read.username == "alice", "{body:?}");
+    }
+}
+
+#[test]
+fn every_command_is_read_from_the_first_format() {
+    const COMMANDS: usize = 32;
+    let user = AuthInfo {
+        user: "alice".into(),
+        auth_revision: 4,
+    };
+    let header = Origin::User(user).header(u64::MAX);
+    for ((name, entry), body) in first_format_entries()[..COMMANDS]
+        .iter()
+        .zip(every_command())
+    {
+        let expected = Command {
+            header: Some(header.clone()),
+            body: Some(body),
+        };
+        assert_eq!(decode(entry.clone()).unwrap(), Some(expected), "{name}");
+    }
+}
+
+/// These entries have no context, like those in etcd's format.
+#[test]
+fn what_an_import_has_converted_to_the_first_format_is_read() {
+    let header = Header {
+        is_etcd_format: true,
+        ..Origin::Anybody.header(9)
+    };
+    let cases: [(_, Body); 3] = [
+        ("imported put", put().into()),
+        (
+            "imported auth enable",
+            auth_change(Change::Enable(pb::AuthEnableRequest {})).into(),
+        ),
+        (
+            "imported member remove",
+            change(Kind::Remove, member(3)).into(),
+        ),
+    ];
+    for (name, body) in cases {
+        let expected = Command {
+            header: Some(header.clone()),
+            body: Some(body),
+        };
+        assert_eq!(
+            decode(first_format_entry(name)).unwrap(),
+            Some(expected),
+            "{name}"
+        );
     }
 }
 
@@ -456,7 +511,7 @@ fn only_what_etcd_checks_needs_a_user() {
     assert_eq!(refused, Denied::UserEmpty.into());
     fixture.apply(of_etcd(field::ALARM, &alarm)).unwrap();
     // In the first format, even a compaction needs a user.
-    let entry = in_first_format(Origin::Anybody.header(1), compaction.into());
+    let entry = first_format_entry("compaction without a user");
     assert_eq!(fixture.apply(entry).unwrap_err(), Denied::UserEmpty.into());
 }
 
@@ -558,9 +613,8 @@ fn a_store_with_an_old_command_set_gets_entries_in_etcds_format() {
 
 #[test]
 fn etcd_gets_no_stored_entry_in_the_first_format() {
-    for body in every_command() {
-        let entry = in_first_format(Origin::Member.header(1), body);
-        assert_eq!(etcd_hazard(&entry), Some(EtcdHazard::Likely));
+    for (name, entry) in first_format_entries() {
+        assert_eq!(etcd_hazard(&entry), Some(EtcdHazard::Likely), "{name}");
     }
 }
 

@@ -515,24 +515,3 @@ fn the_log_of_another_member_is_not_salvaged() {
     let remains = LogRemains::read(dir, Some(OWNER.member_id + 1), LogId::default());
     assert!(matches!(remains, Err(WalError::OtherMember { .. })));
 }
-
-#[test]
-fn a_log_of_raft_engine_is_converted_only_for_its_own_store() {
-    const BASE_INDEX: u64 = 300;
-    let dir = tempfile::tempdir().unwrap();
-    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/raft-engine");
-    crate::state::storage::copy_dir(&recorded, dir.path());
-    let settings = WalSettings::on_disk(dir.path());
-    let old = raft_engine::OldFiles::find(&*settings.dir).unwrap();
-
-    let stranger = Metadata {
-        member_id: OWNER.member_id + 1,
-        ..OWNER
-    };
-    let foreign = old.convert(&settings, stranger, BASE_INDEX);
-    assert!(matches!(foreign, Err(WalError::OtherMember { .. })));
-
-    let behind = old.convert(&settings, OWNER, BASE_INDEX - 1);
-    assert!(matches!(behind, Err(WalError::MissingEntry { .. })));
-    assert!(old.convert(&settings, OWNER, BASE_INDEX).unwrap().is_some());
-}

@@ -158,6 +158,15 @@ fn member(id: u64, conf: &Conf) -> Member {
     }
 }
 
+/// The start of a proposed entry, by which the replica recognises it. A text follows in place of a request.
+fn encoded_header(id: u64) -> Vec<u8> {
+    // Field by field, because a message would leave out the id 0.
+    let (mut header, mut encoded) = (Vec::new(), Vec::new());
+    prost::encoding::uint64::encode(1, &id, &mut header);
+    prost::encoding::bytes::encode(100, &header, &mut encoded);
+    encoded
+}
+
 impl Member {
     fn propose(&mut self, id: u64, text: &'static str) -> Ticket {
         self.propose_in_term(id, text, None)
@@ -165,8 +174,7 @@ impl Member {
 
     fn propose_in_term(&mut self, id: u64, text: &'static str, leader_term: Option<u64>) -> Ticket {
         let entry = Entry {
-            data: Bytes::from_static(text.as_bytes()),
-            context: Bytes::copy_from_slice(&id.to_be_bytes()),
+            data: [&encoded_header(id), text.as_bytes()].concat().into(),
             ..Entry::default()
         };
         let (waiter, ticket) = (Name(id), Ticket::default());
@@ -236,7 +244,9 @@ impl Member {
                     self.undecided.push_back((entry.index, change));
                     self.commands.push((Bytes::from_static(b"change"), waiter));
                 } else if !entry.data.is_empty() {
-                    self.commands.push((entry.data, waiter));
+                    let header = entries::proposal_id(&entry).map(encoded_header);
+                    let text = entry.data.slice(header.unwrap_or_default().len()..);
+                    self.commands.push((text, waiter));
                 }
             }
             for (index, readers) in output.apply.reads {
