@@ -267,7 +267,7 @@ impl Question {
             return None;
         };
         // This comes second, so that it covers the entries behind those revisions.
-        let applied_index = peers.applied_index_if_reported(id).await.ok()?;
+        let applied_index = peers.applied_index(id).await.ok()?;
         Some(Question {
             applied_index: applied_index.unwrap_or_default(),
             revision: response.header?.revision,
@@ -316,7 +316,7 @@ impl Question {
     /// Returns false for a peer that does not report its applied index.
     async fn wait_for_entries(self, peers: &Peers, id: u64) -> Result<bool, String> {
         loop {
-            let reported = peers.applied_index_if_reported(id).await;
+            let reported = peers.applied_index(id).await;
             match reported.map_err(|status| status.message().to_owned())? {
                 None => return Ok(false),
                 Some(index) if index >= self.applied_index => return Ok(true),

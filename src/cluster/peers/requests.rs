@@ -2,7 +2,7 @@
 //!
 //! A damaged or empty member may run no raft and have no id, so the requests need no handshake. Each is one
 //! POST of JSON to the peer port, which passes every proxy. Like all of that port, it is guarded
-//! only by peer TLS. Members of earlier releases read the same JSON, so its names must not change.
+//! only by peer TLS. Members of the previous release read the same JSON, so its names must not change.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -42,7 +42,7 @@ pub(crate) enum PeerRequest {
     VerifyStore,
     /// Asks the peer to add the sender as a learner. The reply is the new list of [`MemberInfo`]s.
     Join(JoinRequest),
-    /// Asks what the peer knows of the comparisons of hashes. Earlier releases refuse this.
+    /// Asks what the peer knows of the comparisons of hashes.
     GetComparison { cluster_id: u64 },
 }
 
@@ -122,7 +122,6 @@ pub(crate) struct MemberReport {
     pub(crate) is_damaged: bool,
     pub(crate) applied_index: u64,
     pub(crate) state_bytes: u64,
-    /// Earlier releases do not send this field.
     pub(crate) space: Option<SpaceReport>,
     #[serde(default, skip_serializing_if = "HistoryId::is_unknown")]
     pub(crate) history_id: HistoryId,
@@ -296,7 +295,7 @@ async fn read_json<T: DeserializeOwned>(body: BodyReader) -> Result<T, String> {
     serde_json::from_slice(&bytes).map_err(|error| format!("invalid JSON: {error}"))
 }
 
-/// The JSON in these tests is what earlier releases send and expect.
+/// The JSON in these tests is what the previous release sends and expects.
 #[cfg(test)]
 mod tests {
     use std::fmt::Debug;
@@ -392,7 +391,7 @@ mod tests {
             to_json(&PeerState::Member(report.clone()))
         );
 
-        // Earlier releases ignore fields that they do not know.
+        // The previous release ignores fields that it does not know.
         report.space = Some(SpaceReport {
             is_full: true,
             deletion_room_bytes: 6,

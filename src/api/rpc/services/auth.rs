@@ -139,13 +139,11 @@ impl AuthService {
     ) -> Result<pb::AuthUserChangePasswordResponse> {
         let (caller, mut message) = (call.caller, call.message);
         let password = Zeroizing::new(std::mem::take(&mut message.password));
-        message.hashed_password = match password.is_empty() {
-            // Encode the hash again, because earlier releases decode only canonical base64.
-            true => table::decode_hash(&message.hashed_password)
-                .map_or(message.hashed_password, table::encode_hash),
-            false => self.hash(&caller, password).await?,
-        };
-        let is_empty = message.hashed_password.is_empty();
+        if !password.is_empty() {
+            message.hashed_password = self.hash(&caller, password).await?;
+        }
+        let is_empty =
+            table::decode_hash(&message.hashed_password).is_ok_and(|hash| hash.is_empty());
         let user = excerpt(message.name.as_bytes());
         let change = AuthChangeKind::UserChangePassword(message);
         let header = self.change(&caller, change).await?;

@@ -1,5 +1,5 @@
 //! Serves calls from other members: requests that only the leader can handle, and this member's
-//! hash, version and member list. The transport exposes them on the peer port. The background task
+//! hash and version. The transport exposes them on the peer port. The background task
 //! that promotes learners uses this service too.
 
 use std::sync::Arc;
@@ -73,11 +73,6 @@ impl PeerCalls for LocalPeerCalls {
 
     fn applied_index(&self) -> u64 {
         self.cluster.consensus.status().applied_index
-    }
-
-    fn members(&self) -> (u64, Vec<Member>) {
-        let members = self.cluster.published.members().to_vec();
-        (self.cluster.header.cluster_id, members)
     }
 
     fn version(&self) -> VersionResponse {

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -113,11 +113,9 @@ impl Attempts {
 }
 
 impl Numbers {
-    /// Numbers a new attempt. The number is based on the time, so that it is not reused after a
-    /// restart. A receiver that runs an earlier release would try to resume the old transfer.
+    /// Numbers a new attempt.
     fn begin(&mut self, to: u64) -> u64 {
-        let millis = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-        self.last = millis.max(self.last + 1);
+        self.last += 1;
         self.by_receiver.insert(to, self.last);
         self.last
     }

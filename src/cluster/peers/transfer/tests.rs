@@ -305,10 +305,10 @@ async fn a_snapshot_that_raft_drops_is_removed_and_can_be_sent_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_later_data_format_is_refused_and_a_missing_one_is_not() {
+async fn a_later_data_format_is_refused_and_an_earlier_one_is_not() {
     for (fault, is_accepted) in [
         (Fault::Header(|header| header.data_format += 1), false),
-        (Fault::Header(|header| header.data_format = 0), true),
+        (Fault::Header(|header| header.data_format -= 1), true),
     ] {
         let (sender, _receiver, pipe) = pair(fault);
         assert_eq!(sender.send(2).await, is_accepted);

@@ -12,7 +12,7 @@ use futures_util::future::try_join_all;
 use tonic::body::Body;
 use tonic::metadata::MetadataValue;
 use tonic::service::Routes;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 use tower::util::BoxCloneSyncService;
 use tower::{ServiceExt as _, service_fn};
 
@@ -47,7 +47,7 @@ enum Callee {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HashPace {
     Full,
-    /// With pauses, so that clients are not slowed down. etcd and earlier releases ignore this.
+    /// With pauses, so that clients are not slowed down. etcd ignores this.
     Background,
 }
 
@@ -78,17 +78,16 @@ impl Peers {
         }
     }
 
-    /// Like [`Peers::lease_keep_alive`] for several leases, in one round trip. etcd and earlier
-    /// releases of stele get a call for each lease, and these calls run concurrently.
+    /// Like [`Peers::lease_keep_alive`] for several leases, in one round trip. etcd gets a call for
+    /// each lease, and these calls run concurrently.
     pub(crate) async fn renew_leases(&self, leader: u64, ids: &[i64]) -> Result<Vec<i64>, Status> {
         if let (Callee::Stele(link), 2..) = (self.callee(leader)?, ids.len()) {
             let request = RenewLeasesRequest { ids: ids.to_vec() };
-            match answered(client(link).renew_leases(request).await) {
-                Ok(response) if response.ttls.len() == ids.len() => return Ok(response.ttls),
-                Ok(_) => return Err(Status::internal("the leader did not renew every lease")),
-                Err(status) if status.code() == Code::Unimplemented => {}
-                Err(status) => return Err(status),
+            let ttls = answered(client(link).renew_leases(request).await)?.ttls;
+            if ttls.len() != ids.len() {
+                return Err(Status::internal("the leader did not renew every lease"));
             }
+            return Ok(ttls);
         }
         try_join_all(ids.iter().map(|&id| self.lease_keep_alive(leader, id))).await
     }
@@ -172,24 +171,13 @@ impl Peers {
         }
     }
 
-    pub(crate) async fn applied_index(&self, member: u64) -> Result<u64, Status> {
+    /// `None` for a member that runs etcd, which does not tell its peers.
+    pub(crate) async fn applied_index(&self, member: u64) -> Result<Option<u64>, Status> {
         let Callee::Stele(link) = self.callee(member)? else {
-            return Err(Status::unimplemented(
-                "etcd does not report its applied index to peers",
-            ));
+            return Ok(None);
         };
-        Ok(answered(client(link).progress(ProgressRequest {}).await)?.applied_index)
-    }
-
-    /// `None` for a member that runs etcd, or a release without that call.
-    pub(crate) async fn applied_index_if_reported(
-        &self,
-        member: u64,
-    ) -> Result<Option<u64>, Status> {
-        match self.applied_index(member).await {
-            Err(status) if status.code() == Code::Unimplemented => Ok(None),
-            reported => reported.map(Some),
-        }
+        let progress = answered(client(link).progress(ProgressRequest {}).await)?;
+        Ok(Some(progress.applied_index))
     }
 
     /// For questions that need no connection to the peer.

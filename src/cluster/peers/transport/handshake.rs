@@ -25,7 +25,7 @@ use super::{LocalMember, TransportSettings};
 use crate::net::Url;
 use crate::state::machine::HistoryId;
 
-/// Raise this when a release becomes incompatible with members of earlier releases.
+/// Raise this when a release becomes unable to share a cluster with the previous one.
 pub(super) const VERSION: u32 = 1;
 
 const CLUSTER_ID: &str = "stele-cluster-id";
@@ -97,8 +97,7 @@ pub(super) fn refusal_of(status: &Status) -> Option<&str> {
     text(status.metadata(), REFUSAL).ok()
 }
 
-/// The cluster of a peer that has refused a call with [`OTHER_CLUSTER`]. Empty if the peer runs 0.4.0
-/// or earlier.
+/// The cluster of a peer that has refused a call with [`OTHER_CLUSTER`].
 pub(super) fn cluster_of(status: &Status) -> &str {
     text(status.metadata(), CLUSTER_ID).unwrap_or_default()
 }

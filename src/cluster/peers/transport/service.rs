@@ -31,9 +31,8 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::peer::peer_server::Peer;
 use crate::proto::peer::{
-    MembersRequest, MembersResponse, PingRequest, PingResponse, ProgressRequest, ProgressResponse,
-    RaftFrame, RenewLeasesRequest, RenewLeasesResponse, SnapshotPart, SnapshotReply,
-    VersionRequest, VersionResponse,
+    PingRequest, PingResponse, ProgressRequest, ProgressResponse, RaftFrame, RenewLeasesRequest,
+    RenewLeasesResponse, SnapshotPart, SnapshotReply, VersionRequest, VersionResponse,
 };
 
 /// Capacity of the map that prevents repeated log lines about refusals. It is cleared when full.
@@ -66,16 +65,13 @@ pub(crate) trait PeerCalls: Send + Sync + 'static {
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Status>;
 
     /// The hash that peers running stele get: HashKV without the row that `--bump-revision` leaves.
-    /// Earlier releases dropped that row, so healthy members may differ in it.
+    /// Older stores lack that row, so healthy members may differ in it.
     async fn hash_of_keys(&self, revision: i64) -> Result<HashKvResponse, Status>;
 
     /// Like [`PeerCalls::hash_of_keys`], for a call that has [`IN_BACKGROUND`].
     async fn hash_in_background(&self, revision: i64) -> Result<HashKvResponse, Status>;
 
     fn applied_index(&self) -> u64;
-
-    /// The cluster's id and its members.
-    fn members(&self) -> (u64, Vec<Member>);
 
     fn version(&self) -> VersionResponse;
 
@@ -305,18 +301,6 @@ impl Peer for PeerService {
         self.admit(request.metadata())?;
         let applied_index = self.calls.applied_index();
         Ok(Response::new(ProgressResponse { applied_index }))
-    }
-
-    async fn members(
-        &self,
-        _request: Request<MembersRequest>,
-    ) -> Result<Response<MembersResponse>, Status> {
-        let (cluster_id, members) = self.calls.members();
-        Ok(Response::new(MembersResponse {
-            cluster_id,
-            members,
-            member_id: self.group.local.settings.member_id,
-        }))
     }
 
     async fn version(

@@ -95,10 +95,6 @@ impl PeerCalls for Calls {
         false
     }
 
-    fn members(&self) -> (u64, Vec<Member>) {
-        (CLUSTER, vec![member_of(self.member_id)])
-    }
-
     fn version(&self) -> VersionResponse {
         VersionResponse {
             server: "3.7.3".to_owned(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
-use tonic::{Code, Result};
+use tonic::Result;
 
 use super::ConsoleService;
 use crate::api::rpc::access::{Call, Right};
@@ -48,19 +48,15 @@ impl ConsoleService {
         }
     }
 
-    /// `None` for a peer that is unreachable, and 0 for one that does not tell.
+    /// `None` for a peer that is unreachable, and 0 for one that runs etcd.
     async fn applied_index(&self, id: u64) -> Option<u64> {
         let cluster = &self.cluster;
         if id == cluster.header.member_id {
             return Some(cluster.consensus.status().applied_index);
         }
-        match timeout(PEER_TIMEOUT, cluster.peers.applied_index(id))
-            .await
-            .ok()?
-        {
-            Ok(index) => Some(index),
-            // etcd lacks this call.
-            Err(status) => (status.code() == Code::Unimplemented).then_some(0),
+        match timeout(PEER_TIMEOUT, cluster.peers.applied_index(id)).await {
+            Ok(Ok(index)) => Some(index.unwrap_or(0)),
+            _ => None,
         }
     }
 

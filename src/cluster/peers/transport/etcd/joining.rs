@@ -138,7 +138,7 @@ impl PeerInquiry {
         let response = link.open(request).await.map_err(failed(url))?;
         match response.status() {
             StatusCode::OK => Ok(response.into_body()),
-            StatusCode::NOT_FOUND => Err(format!("{url} runs etcd or an earlier release of stele")),
+            StatusCode::NOT_FOUND => Err(format!("{url} runs etcd")),
             _ => Err(format!("{url}: {}", refusal_text(response).await)),
         }
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use tonic::body::Body;
 use tonic::service::Routes;
@@ -74,12 +74,6 @@ pub(in crate::cluster::peers::transport) async fn call(
     request.headers_mut().extend(link.handshake.clone());
     request.headers_mut().insert(CONTENT_TYPE, BYTES);
     let response = link.call_in_turn(request).await?;
-    if response.status() == StatusCode::NOT_FOUND {
-        return Err(Status::unavailable(
-            "cannot reach the member over HTTP/2, and its release does not accept calls over \
-             HTTP/1.1; upgrade it",
-        ));
-    }
     let trailers = own_headers(response.headers());
     let messages = Full::new(accepted(response)?);
     match Status::from_header_map(&trailers) {
