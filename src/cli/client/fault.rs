@@ -156,8 +156,7 @@ fn call<T>(
 ) -> Result<T, Failure> {
     let explain = |status: Status| match status.message().starts_with("unknown service") {
         true => CallError::other(
-            "this server cannot inject faults; it is etcd or an older stele, so use another \
-             endpoint or upgrade it",
+            "this server cannot inject faults; it is etcd, so use another endpoint",
         ),
         false => status.into(),
     };

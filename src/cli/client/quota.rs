@@ -21,9 +21,6 @@ use crate::proto::client::space::{
     WriteRate, WriteRateListRequest, WriteRateRemoveRequest, WriteRateSetRequest,
 };
 
-const NO_WRITE_RATES: &str =
-    "this member does not support write rates; upgrade it, or name another one in --endpoints";
-
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum QuotaTool {
     /// Creates or replaces the quota of a prefix
@@ -98,7 +95,6 @@ impl QuotaTool {
     }
 }
 
-/// Sets the rate first, so that nothing changes if the member does not support rates.
 async fn set(
     link: Link,
     prefix: Bytes,
@@ -112,8 +108,7 @@ async fn set(
             prefix: prefix.clone(),
             bytes_per_second,
         });
-        let outcome = space.write_rate_set(WriteRateSetRequest { rate }).await;
-        outcome.map_err(rate_error)?;
+        space.write_rate_set(WriteRateSetRequest { rate }).await?;
     }
     if bytes.or(keys).is_some() {
         let quota = Some(Quota {
@@ -138,10 +133,8 @@ async fn remove(link: Link, prefix: Bytes, only: Option<QuotaPart>) -> Result<()
         let request = WriteRateRemoveRequest { prefix };
         match space.write_rate_remove(request).await {
             Ok(_) => had_rate = true,
-            Err(status)
-                if only.is_none()
-                    && matches!(status.code(), Code::NotFound | Code::Unimplemented) => {}
-            Err(status) => return Err(rate_error(status)),
+            Err(status) if only.is_none() && status.code() == Code::NotFound => {}
+            Err(status) => return Err(status.into()),
         }
     }
     if only == Some(QuotaPart::WriteRate) {
@@ -157,13 +150,6 @@ async fn remove(link: Link, prefix: Bytes, only: Option<QuotaPart>) -> Result<()
     }
 }
 
-fn rate_error(status: tonic::Status) -> CallError {
-    match status.code() {
-        Code::Unimplemented => CallError::other(NO_WRITE_RATES),
-        _ => status.into(),
-    }
-}
-
 async fn list(link: Link) -> Result<QuotaRows, CallError> {
     let mut space = SpaceClient::new(link);
     let listed = space.quota_list(QuotaListRequest::default()).await?;
@@ -174,12 +160,10 @@ async fn list(link: Link) -> Result<QuotaRows, CallError> {
         (row.keys, row.max_keys) = (keys, quota.max_keys);
         (row.bytes, row.max_bytes) = (bytes, quota.max_bytes);
     }
-    let rates = match space.write_rate_list(WriteRateListRequest::default()).await {
-        // The member runs an earlier release.
-        Err(status) if status.code() == Code::Unimplemented => Vec::new(),
-        listed => listed?.into_inner().rates,
-    };
-    for rate in rates {
+    let listed = space
+        .write_rate_list(WriteRateListRequest::default())
+        .await?;
+    for rate in listed.into_inner().rates {
         let is_measured = rows.contains_key(&rate.prefix);
         let row = rows.entry(rate.prefix.clone()).or_default();
         row.write_bytes_per_second = rate.bytes_per_second;

@@ -172,8 +172,6 @@ async fn vitals(
         .and_then(|rest| rest.split('"').next());
     let server = match (version, &capacity) {
         (Some(version), _) => format!("stele {version}"),
-        // stele 0.1 does not report its version.
-        _ if page.after("stele_").is_some() => "stele".to_owned(),
         (_, Ok(Ok(_))) => "stele".to_owned(),
         (_, Ok(Err(refusal))) if refusal.code() == Code::Unimplemented => {
             format!("etcd {}", status.version)

@@ -71,7 +71,7 @@ pub(super) fn explain(status: Status) -> Status {
     match status.code() {
         Code::Unimplemented => Status::unimplemented(
             "this server does not record hot keys and conflicts; \
-             it is etcd or an older stele, so use another endpoint or upgrade it",
+             it is etcd, so use another endpoint",
         ),
         _ => status,
     }

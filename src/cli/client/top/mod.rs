@@ -20,7 +20,7 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde_json::{Value, json};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use self::contention::{ContentionTable, explain};
 use super::{CallError, ClientOptions, Link};
@@ -90,8 +90,7 @@ struct Table {
     /// False if the limit on children or requests was reached before all children were listed.
     is_complete: bool,
     prefixes: Vec<Line>,
-    /// `None` if the server is too old to tell.
-    store: Option<CapacityResponse>,
+    store: CapacityResponse,
 }
 
 #[derive(Serialize)]
@@ -221,10 +220,7 @@ impl TopOptions {
             TopOrder::Growth => Reverse(line.bytes_per_second.unwrap_or(0)),
         });
         lines.truncate(self.limit);
-        let store = match client.capacity(CapacityRequest {}).await {
-            Err(status) if status.code() == Code::Unimplemented => None,
-            response => Some(response?.into_inner()),
-        };
+        let store = client.capacity(CapacityRequest {}).await?.into_inner();
         Ok(Table {
             store,
             is_complete: pages.is_empty(),
@@ -235,7 +231,7 @@ impl TopOptions {
 
 impl Table {
     fn json(&self) -> Value {
-        let store = self.store.as_ref().map(capacity_json);
+        let store = capacity_json(&self.store);
         json!({"is_complete": self.is_complete, "prefixes": self.prefixes, "store": store})
     }
 
@@ -244,7 +240,7 @@ impl Table {
             format!("{keys:>10} {bytes:>9} {history:>9} {growth:>11}  {name}\n")
         };
         let size = |bytes: i64| rounded_bytes(bytes.unsigned_abs());
-        let mut text = self.store.as_ref().map(capacity_text).unwrap_or_default();
+        let mut text = capacity_text(&self.store);
         text += &row(["KEYS", "BYTES", "HISTORY", "GROWTH", "PREFIX"].map(String::from));
         for line in &self.prefixes {
             let growth = match line.bytes_per_second {
