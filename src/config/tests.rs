@@ -763,8 +763,7 @@ fn the_cluster_settings_follow_their_options() {
     let config = config(
         "--pre-vote=false --initial-election-tick-advance=false --strict-reconfig-check=false \
          --max-learners 3 --snapshot-count 50 --snapshot-catchup-entries 7 --corrupt-check-time 5m \
-         --feature-gates LeaseCheckpoint=false,AutoPromoteLearners=true --force-new-cluster \
-         --stele-allow-old-etcd",
+         --feature-gates LeaseCheckpoint=false,AutoPromoteLearners=true --force-new-cluster",
     );
     let expected = Cluster {
         advances_first_election: false,

@@ -15,7 +15,6 @@ use crate::support::process::{Membership, Program, Server, Settings};
 use crate::support::wait::Wait;
 use crate::{checksums, extract, refusal, unpack};
 
-const ALLOW: &str = "--stele-allow-old-etcd";
 const SAFE: &str = "3.7.1";
 
 /// How a mock peer answers.
@@ -118,21 +117,13 @@ async fn assert_enters(server: &mut Server) {
 
 #[tokio::test]
 async fn the_peers_can_stop_an_import() {
-    for (peers, flag, words) in [
-        ([Runs(SAFE), Runs("3.4.23")], None, "3.4.23, which crashes"),
-        (
-            [Runs("3.5.16"), Runs("3.4.23")],
-            Some(ALLOW),
-            "which crashes",
-        ),
-        ([OtherHash, Compacted], None, "no peer agrees"),
-        ([HasRemovedUs, Lags], None, "has been removed"),
+    for (peers, words) in [
+        ([Runs(SAFE), Runs("3.4.23")], "3.4.23, which crashes"),
+        ([Runs("3.5.16"), Runs("3.4.23")], "which crashes"),
+        ([OtherHash, Compacted], "no peer agrees"),
+        ([HasRemovedUs, Lags], "has been removed"),
     ] {
         let (mut server, _dir) = beside(peers);
-        server
-            .settings_mut()
-            .arguments
-            .extend(flag.map(String::from));
         let log = refusal(&mut server).await;
         assert!(log.contains(words), "{peers:?}: {log}");
     }
@@ -145,7 +136,7 @@ async fn doubtful_answers_do_not_stop_an_import() {
         ([Compacted, Hangs], None),
         ([Lags, Foreign], None),
         ([Runs("3.5.0"), Runs("3.6.13")], None),
-        ([Runs("3.5.16"), Down], Some(ALLOW)),
+        ([Runs("3.5.16"), Down], None),
         ([Runs("3.4.23"), OtherHash], Some("--force-new-cluster")),
     ] {
         println!("{peers:?}");

@@ -118,11 +118,7 @@ candidates() { "$ETCDCTL" --endpoints 127.0.0.1:22379 get --prefix demo/leader/ 
 has_three_candidates() { first_candidates=$(candidates) && (($(wc -w <<<"$first_candidates") == 3)); }
 has_same_candidates() { [[ $(candidates) == "$first_candidates" ]]; }
 
-# Earlier releases documented this command.
 containers=$(compose ps --quiet)
-ETCD_STELE_REPORT_HEALTH=true compose -f docker/test-cluster-peers.yaml up --wait
-expect 'the containers after a command with both files' "$containers" "$(compose ps --quiet)"
-
 mkdir "$scratch/app"
 (run_go_block 1 "$scratch/app")
 (build_go_example "$scratch/app")

@@ -383,9 +383,6 @@ flags! {
         STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024").size();
         /// After importing etcd's data directory, keep etcd's files in member.before-stele.
         STELE_KEEP_ETCD_FILES: bool = flag("stele-keep-etcd-files", "true");
-        /// Allow peers that run an early patch release of etcd.
-        _: bool = flag("stele-allow-old-etcd", "false")
-            .no_counterpart("every patch of etcd 3.5 to 3.7 is allowed");
         /// Time in which the member checks all its files and keys once, and the members compare their
         /// hashes once. A member that is found wrong stops serving and is repaired (0: never).
         STELE_SCRUB_PERIOD: Duration = flag("stele-scrub-period", "24h");
