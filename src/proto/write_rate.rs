@@ -5,10 +5,8 @@
 //! | `prefix` | [`MARK`], then the rate's prefix |
 //! | `max_bytes` | the bytes per second, negated |
 //!
-//! Every release that has quotas applies such a quota, keeps it in its snapshots, and enforces only
-//! positive limits. So a member of a release without write rates has the same state as the others,
-//! and enforces the rates once it is upgraded. With a new command, that member would miss the rates
-//! that were set before its upgrade. Clients cannot set a negative limit, so no quota of theirs is
+//! Stores, logs, snapshots and archives have rates in this form, so it must not change. Only positive
+//! limits are enforced as quotas. Clients cannot set a negative limit, so no quota of theirs is
 //! mistaken for a rate.
 
 use bytes::Bytes;

@@ -4,7 +4,7 @@
 //! compacted revisions are equal.
 //!
 //! etcd's hash includes the row that a restore with `--bump-revision` leaves. stele gives its own
-//! kind a hash without that row, because a member that an earlier release has imported or restored
+//! kind a hash without that row, because a store that release 0.1.0 has imported or restored
 //! lacks it. A peer agrees if its hash is ours in either form.
 
 use std::collections::BTreeMap;

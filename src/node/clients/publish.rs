@@ -98,8 +98,7 @@ pub(super) async fn at_start(
 
 /// Publishes this member again whenever the members or their versions change. Also publishes it
 /// once at the start, in case a change was missed. Publishing again is needed because a peer may
-/// lack this member's version: stele's first release does not store versions, and a snapshot from
-/// etcd contains none.
+/// lack this member's version: a snapshot from etcd contains no versions.
 pub(super) async fn after_upgrades(
     consensus: &Consensus,
     member: &Member,

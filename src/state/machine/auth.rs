@@ -62,8 +62,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Earlier releases know only the first two rules. They agree with this release unless a member
-    /// really runs etcd, and then etcd's result counts.
+    /// An entry that neither comes from etcd nor was proposed beside it keeps `ReplaceFirst`, because
+    /// stored entries were applied by that rule.
     fn grant_rule(&self, header: Option<&Header>) -> GrantRule {
         match header.filter(|_| self.may_have_etcd(header)) {
             None => GrantRule::ReplaceAny,

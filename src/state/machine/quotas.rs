@@ -1,8 +1,8 @@
 //! Sets quotas on prefixes. [`mvcc`](crate::state::mvcc) stores them and tracks their usage.
 //!
-//! A member whose release lacks quota support would accept writes that the others refuse. Setting
-//! the first quota therefore raises the cluster version, which keeps such releases from joining.
-//! etcd lacks these quotas too, so no quota can be set while a member may be running etcd.
+//! etcd lacks these quotas, and would accept writes that the other members refuse. So no quota can be
+//! set while a member may be running etcd. Setting one also raises the cluster's command set, which
+//! matters only when a log in the first format is replayed.
 
 use super::version::Version;
 use super::{ApplyError, CommandError, Header, Machine};

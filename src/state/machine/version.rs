@@ -1,13 +1,13 @@
 //! Member and cluster versions, which determine the commands that may be proposed.
 //!
-//! During an upgrade, members of two releases apply the same entries. If only some of them
+//! During a rolling upgrade, members of two releases apply the same entries. If only some of them
 //! supported a command, their data would diverge. Two rules prevent that:
 //!
 //! - Each member publishes its version at startup (`Publish`). A command is proposed only if every
 //!   member has published a version that knows it, or if etcd knows it too.
 //! - The *cluster version* is the lowest version of any member, and it falls only during a
 //!   downgrade. A member stops on an entry that it cannot read, or if the cluster version is higher
-//!   than its own. So a completed upgrade cannot be rolled back (as in etcd's
+//!   than its own. So an upgrade to a new version cannot be rolled back (as in etcd's
 //!   server/etcdserver/version/monitor.go and api/membership/cluster.go).
 //!
 //! A version has two parts: an etcd release, and a *command set*, which is a number that says which
@@ -63,10 +63,8 @@ impl Version {
         commands: 1,
     };
 
-    /// The lowest version that can work with members of this version. Command set 3 adds only
-    /// `Downgrade`, which stores nothing that set 2 would misread. Command set 4 adds only quotas,
-    /// and creating a quota raises the cluster version. Until a quota is created, a member with
-    /// command set 2 can stay in the cluster.
+    /// The cluster version that members of this version need. The command sets 3 and 4 needed only
+    /// set 2 until a quota was created, and a replay of their entries must store the same version.
     fn required(self) -> Version {
         match self.commands {
             3 | 4 => Version {

@@ -15,8 +15,8 @@ use rustc_hash::FxHashMap;
 
 use super::{Cancellable, Replica, StoredLog};
 
-/// The `reject_hint` in the heartbeat response of a member that keeps up. etcd and earlier releases
-/// never send it, so they are no reason to resign.
+/// The `reject_hint` in the heartbeat response of a member that keeps up. etcd never sends it, so a
+/// member that runs etcd is no reason to resign.
 const KEEPS_UP: u64 = 1;
 
 #[derive(Default)]

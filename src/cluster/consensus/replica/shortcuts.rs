@@ -4,7 +4,7 @@
 //!   that term. If the two are a majority, the leader needs no round of heartbeats.
 //! - A follower does not answer an append that only raises its commit index.
 //!
-//! docs/internals/replication.md has the arguments. Both rules work beside etcd and earlier releases.
+//! docs/internals/replication.md has the arguments. Both rules work beside etcd.
 
 use raft::eraftpb::{Message, MessageType};
 

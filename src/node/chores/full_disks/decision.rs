@@ -16,7 +16,7 @@ const HANDOVER_PAUSE: Duration = Duration::from_secs(30);
 /// The alarm is cleared after a majority has had room for this long. Members that lag have written by then.
 const CLEAR_DELAY: Duration = Duration::from_secs(2);
 
-/// Another voter, and its report if it has answered. etcd and earlier releases give none.
+/// Another voter, and its report if it has answered. etcd gives none.
 #[derive(Clone)]
 pub(in crate::node) struct Voter {
     pub(in crate::node) id: u64,

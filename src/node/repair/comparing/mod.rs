@@ -158,7 +158,7 @@ impl Comparer {
         }
     }
 
-    /// `None` if the peer is down, has no record, or runs an earlier release. That can only cause a
+    /// `None` if the peer is down, has no record, or runs etcd. That can only cause a
     /// comparison more.
     async fn ask(&self, peer: &MemberInfo) -> Option<SentRecord> {
         let cluster_id = self.member.identity.cluster_id;

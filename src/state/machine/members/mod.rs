@@ -236,7 +236,7 @@ impl Machine {
             self.versions.raise_commands(&mut self.writer, ETCD_FORMAT);
             request.version
         } else {
-            // Releases that predate cluster versions do not publish a version.
+            // The oldest entries in the first format have no version.
             request.version.or(Some(Version::FIRST))
         };
         match version {

@@ -700,7 +700,7 @@ fn the_leader_of_two_that_is_removed_leaves_the_other_able_to_lead() {
     remove_the_leader_of_two(&[]);
 }
 
-/// Earlier releases send this request when they are removed.
+/// The leader hands over while its removal is under way.
 #[test]
 fn a_request_to_campaign_waits_for_the_commit_of_the_leaders_removal() {
     remove_the_leader_of_two(&[message(MsgTimeoutNow, 1, 2, 2)]);

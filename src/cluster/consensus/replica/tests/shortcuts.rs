@@ -22,7 +22,7 @@ fn a_followers_read_needs_no_heartbeats_among_three_voters() {
 
 #[test]
 fn only_a_voters_request_of_the_leaders_term_confirms_the_leader() {
-    // Member 4 is a learner, and 5 is unknown. etcd and earlier releases leave the term at 0.
+    // Member 4 is a learner, and 5 is unknown. etcd leaves the term at 0.
     let others = [(2, 0), (2, 1), (2, 3), (1, 2), (4, 2), (5, 2)];
     for (from, term) in others.into_iter().chain([(2, 2)]) {
         let mut group = Group::led(3);

@@ -19,9 +19,7 @@ use crate::state::storage::{Batch, Column, Generation, Lookup as _, StorageError
 const HEAD_ROW: &[u8] = b"sizes";
 /// The key of a group's row is this prefix and the group's first fence.
 const GROUP_ROW_PREFIX: &[u8] = b"sizes/";
-/// Earlier releases saved counts without byte sizes under this prefix. It must not be reused: such
-/// a release may receive our state in a snapshot, and would misread the current format. It finds no
-/// rows here instead, and counts the keys again.
+/// Old stores have counts without byte sizes under this prefix. Those rows are deleted unread.
 const EARLIER_ROW_PREFIX: &[u8] = b"counts";
 
 /// Older than any revision.
