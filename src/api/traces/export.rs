@@ -1,30 +1,27 @@
-//! Sends spans to the collector in batches. Connects when the first batch is ready, and reconnects
-//! after a failure.
+//! Sends the SDK's batches of spans to the collector. Connects when the first batch is ready, and
+//! reconnects after a failure.
 
 use std::error::Error;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::fmt;
 use std::time::Duration;
 
 use http::HeaderMap;
-use http::uri::PathAndQuery;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout, timeout_at};
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
+use opentelemetry_proto::transform::common::tonic::ResourceAttributesWithSchema;
+use opentelemetry_proto::transform::trace::tonic::group_spans_by_resource_and_scope;
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
+use opentelemetry_sdk::trace::{SpanData, SpanExporter};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
 use tonic::body::Body;
-use tonic::client::Grpc;
-use tonic_prost::ProstCodec;
 use tracing::warn;
 
-use super::otlp::{self, Attribute, ExportRequest, Resource, ResourceSpans, ScopeSpans};
-use super::{Span, TraceSettings};
 use crate::limits::{LogLimit, tasks};
 use crate::net::Url;
 use crate::net::dial::{self, Dialer, Link};
-
-/// As in OpenTelemetry's SDKs, a batch is sent when it is full or its first span has waited for
-/// `BATCH_DELAY`.
-const BATCH_SPANS: usize = 512;
-const BATCH_DELAY: Duration = Duration::from_secs(5);
 
 /// Timeout for sending a batch. New spans wait in the queue meanwhile.
 const EXPORT_LIMIT: Duration = Duration::from_secs(10);
@@ -32,63 +29,83 @@ const EXPORT_LIMIT: Duration = Duration::from_secs(10);
 /// Export errors need no specific type, because they are only logged.
 type ExportError = Box<dyn Error + Send + Sync>;
 
-/// Exports spans until all senders of the queue are dropped.
-pub(super) async fn run(
-    settings: TraceSettings,
-    mut queue: mpsc::Receiver<Span>,
-    dropped: Arc<AtomicU64>,
-) {
-    let mut link = None;
-    // A collector may be down for days.
-    let warning = LogLimit::<60>::new();
-    while let Some(batch) = next_batch(&mut queue).await {
-        let count = batch.len() as u64;
-        let Err(error) = export(&settings, &mut link, batch, EXPORT_LIMIT).await else {
-            continue;
-        };
-        dropped.fetch_add(count, Ordering::Relaxed);
-        if warning.is_due() {
-            let dropped = dropped.load(Ordering::Relaxed);
-            warn!(%error, dropped, "failed to export traces");
+pub(super) struct Collector {
+    address: String,
+    resource: ResourceAttributesWithSchema,
+    /// The connection of the last batch, if that was accepted.
+    link: Mutex<Option<Link<Body>>>,
+    /// The SDK exports from its own thread, which has no runtime.
+    runtime: Handle,
+    /// A collector may be down for days.
+    warning: LogLimit<60>,
+}
+
+impl Collector {
+    /// Must be called on the runtime.
+    pub(super) fn new(address: String) -> Collector {
+        Collector {
+            address,
+            resource: ResourceAttributesWithSchema::default(),
+            link: Mutex::default(),
+            runtime: Handle::current(),
+            warning: LogLimit::new(),
         }
     }
 }
 
-/// Returns `None` once the queue is closed and empty.
-async fn next_batch(queue: &mut mpsc::Receiver<Span>) -> Option<Vec<Span>> {
-    let mut batch = vec![queue.recv().await?];
-    let due = Instant::now() + BATCH_DELAY;
-    while batch.len() < BATCH_SPANS
-        && let Ok(Some(span)) = timeout_at(due, queue.recv()).await
-    {
-        batch.push(span);
+impl SpanExporter for Collector {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        let resource_spans = group_spans_by_resource_and_scope(batch, &self.resource);
+        let request = ExportTraceServiceRequest { resource_spans };
+        let link = self.link.lock().take();
+        let sending = send(self.address.clone(), link, request, EXPORT_LIMIT);
+
+        match tasks::spawn_on(&self.runtime, sending).await {
+            Ok(Ok(link)) => {
+                *self.link.lock() = Some(link);
+                Ok(())
+            }
+            Ok(Err(error)) => {
+                if self.warning.is_due() {
+                    warn!(%error, "failed to export traces");
+                }
+                Err(OTelSdkError::InternalFailure(error.to_string()))
+            }
+            // The runtime has stopped, or the panic hook has logged the cause.
+            Err(_) => Err(OTelSdkError::AlreadyShutdown),
+        }
     }
-    Some(batch)
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.resource = resource.into();
+    }
 }
 
-/// Sends one batch. On success, stores the connection in `kept` for reuse. On failure, closes the
-/// connection.
-pub(super) async fn export(
-    settings: &TraceSettings,
-    kept: &mut Option<Link<Body>>,
-    batch: Vec<Span>,
+impl fmt::Debug for Collector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.address)
+    }
+}
+
+/// Sends one batch, and returns the connection for the next one.
+pub(super) async fn send(
+    address: String,
+    link: Option<Link<Body>>,
+    request: ExportTraceServiceRequest,
     limit: Duration,
-) -> Result<(), ExportError> {
-    let link = match kept.take() {
+) -> Result<Link<Body>, ExportError> {
+    let link = match link {
         Some(link) => link,
-        None => connect(&settings.address).await?,
+        None => connect(&address).await?,
     };
-    let mut request = tonic::Request::new(request(settings, batch));
+    let mut request = tonic::Request::new(request);
     // This only sets a header for the collector. `timeout` enforces the limit on our side.
     request.set_timeout(limit);
-    let codec = ProstCodec::<ExportRequest, ()>::default();
-    let path = PathAndQuery::from_static(otlp::EXPORT);
-    timeout(limit, Grpc::new(link.clone()).unary(request, path, codec))
+    timeout(limit, TraceServiceClient::new(link.clone()).export(request))
         .await
         .map_err(|_| format!("the collector did not answer within {limit:?}"))?
         .map_err(|status| format!("the collector returned an error: {status}"))?;
-    *kept = Some(link);
-    Ok(())
+    Ok(link)
 }
 
 async fn connect(address: &str) -> Result<Link<Body>, ExportError> {
@@ -104,21 +121,4 @@ async fn connect(address: &str) -> Result<Link<Body>, ExportError> {
     // The task ends when the link is dropped. The next export reports any connection error.
     tasks::spawn(connection);
     Ok(link)
-}
-
-fn request(settings: &TraceSettings, spans: Vec<Span>) -> ExportRequest {
-    let mut attributes = vec![Attribute::text("service.name", &settings.service_name)];
-    if !settings.instance_id.is_empty() {
-        let id = Attribute::text("service.instance.id", &settings.instance_id);
-        attributes.push(id);
-    }
-    let scope = otlp::InstrumentationScope {
-        name: "stele".to_owned(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-    };
-    let resource_spans = ResourceSpans {
-        resource: Resource { attributes },
-        scope_spans: ScopeSpans { scope, spans },
-    };
-    ExportRequest { resource_spans }
 }

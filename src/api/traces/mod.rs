@@ -1,28 +1,34 @@
 //! Sends traces of calls to an OpenTelemetry collector (`--enable-distributed-tracing`).
 //!
 //! A sampled call becomes one span, with an event for each phase of the call. If the client sends a
-//! `traceparent` header, that header says whether to sample. Otherwise sampling depends on the
-//! trace id, as in OpenTelemetry's libraries. Spans wait in a bounded queue for the [`export`]
-//! task. If the collector is too slow, new spans are dropped and counted.
+//! `traceparent` header, that header says whether to sample. Otherwise the trace id decides.
+//! OpenTelemetry's SDK samples and queues the spans, and its thread passes them to [`export`]. If the
+//! collector is too slow, new spans are dropped.
 //!
-//! If tracing is disabled, there is no [`Tracer`] and no overhead per call.
+//! The SDK takes its defaults from `OTEL_*` variables, so every such setting is given here. If
+//! tracing is disabled, there is no [`Tracer`], no thread and no overhead per call.
 
 mod export;
-mod otlp;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, UNIX_EPOCH};
+use std::collections::HashMap;
+use std::time::{Duration, SystemTime};
 
-use tokio::sync::mpsc;
+use opentelemetry::propagation::TextMapPropagator as _;
+use opentelemetry::trace::{Span as _, SpanBuilder, SpanKind, Status, TracerProvider as _};
+use opentelemetry::{Context, InstrumentationScope, KeyValue};
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::propagation::TraceContextPropagator;
+use opentelemetry_sdk::trace::{
+    BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider, SpanExporter,
+    SpanLimits,
+};
 
-pub(crate) use otlp::Span;
-use otlp::{Attribute, SpanEvent};
+use export::Collector;
 
-use crate::limits::tasks;
-
-/// The default queue size of OpenTelemetry's SDKs: a few seconds of spans at usual sampling rates.
+/// The defaults of OpenTelemetry's SDKs. The queue holds a few seconds of spans at usual sampling rates.
 const QUEUE_SPANS: usize = 2048;
+const BATCH_SPANS: usize = 512;
+const BATCH_DELAY: Duration = Duration::from_secs(5);
 
 /// The denominator of the sampling rate.
 pub(crate) const MILLION: u32 = 1_000_000;
@@ -39,100 +45,111 @@ pub struct TraceSettings {
     pub sampling_rate: u32,
 }
 
-/// Creates spans. Cheap to clone. The exporter stops when the last clone is dropped.
-#[derive(Debug, Clone)]
+/// A running call. It becomes the SDK's span only when it is answered, because the SDK would also
+/// export a span that is dropped.
+pub(crate) struct Span {
+    /// `package.Service/Method`.
+    name: &'static str,
+    parent: Context,
+    began: SystemTime,
+}
+
+/// Creates one server's spans. When it is dropped, the SDK's thread sends the queued spans and ends.
 pub(crate) struct Tracer {
-    sampling_rate: u32,
-    spans: mpsc::Sender<Span>,
-    dropped: Arc<AtomicU64>,
+    provider: SdkTracerProvider,
+    spans: SdkTracer,
 }
 
 impl Tracer {
     /// Starts the exporter. Must be called on the runtime.
     pub(crate) fn start(settings: TraceSettings) -> Tracer {
-        let (spans, queue) = mpsc::channel(QUEUE_SPANS);
-        let dropped = Arc::new(AtomicU64::new(0));
-        let sampling_rate = settings.sampling_rate;
-        tasks::spawn(export::run(settings, queue, Arc::clone(&dropped)));
-        Tracer {
-            sampling_rate,
-            spans,
-            dropped,
+        let collector = Collector::new(settings.address.clone());
+        Tracer::with_exporter(settings, collector)
+    }
+
+    fn with_exporter(settings: TraceSettings, exporter: impl SpanExporter + 'static) -> Tracer {
+        let mut resource = Resource::builder_empty().with_service_name(settings.service_name);
+        if !settings.instance_id.is_empty() {
+            let id = KeyValue::new("service.instance.id", settings.instance_id);
+            resource = resource.with_attribute(id);
         }
+
+        let batches = BatchConfigBuilder::default()
+            .with_max_queue_size(QUEUE_SPANS)
+            .with_max_export_batch_size(BATCH_SPANS)
+            .with_scheduled_delay(BATCH_DELAY);
+        let provider = SdkTracerProvider::builder()
+            .with_span_processor(BatchSpanProcessor::new(exporter, batches.build()))
+            .with_sampler(sampler(settings.sampling_rate))
+            .with_span_limits(SpanLimits::default())
+            .with_resource(resource.build())
+            .build();
+
+        let scope = InstrumentationScope::builder("stele").with_version(env!("CARGO_PKG_VERSION"));
+        let spans = provider.tracer_with_scope(scope.build());
+        Tracer { provider, spans }
     }
 
-    /// Begins the span of a call to `/package.Service/Method`, if the call is sampled.
-    pub(crate) fn begin(&self, path: &str, traceparent: Option<&[u8]>) -> Option<Span> {
-        let (trace_id, parent_id, is_sampled) = match traceparent.and_then(parse_traceparent) {
-            Some((trace_id, parent_id, is_sampled)) => (trace_id, Some(parent_id), is_sampled),
-            None => {
-                let trace_id = rand::random();
-                (trace_id, None, is_sampled(trace_id, self.sampling_rate))
-            }
-        };
-        is_sampled.then(|| Span {
-            trace_id: trace_id.to_be_bytes().into(),
-            span_id: rand::random::<[u8; 8]>().into(),
-            parent_span_id: parent_id.into_iter().flat_map(u64::to_be_bytes).collect(),
-            name: path.trim_start_matches('/').to_owned(),
-            kind: otlp::KIND_SERVER,
-            start_time: unix_nanos(),
-            ..Span::default()
-        })
-    }
-
-    /// Ends a span with a gRPC code and queues it for export. The steps are the phases of the call.
-    /// Each has a name and an end time, counted from the start of the call.
+    /// Ends a span with a gRPC code, and queues it if it is sampled. The steps are the phases of the
+    /// call. Each has a name and an end time, counted from the start of the call.
     pub(crate) fn finish(
         &self,
-        mut span: Span,
+        call: &Span,
         code: i32,
         steps: impl IntoIterator<Item = (&'static str, Duration)>,
     ) {
-        span.end_time = unix_nanos();
-        let (service, method) = span.name.split_once('/').unwrap_or((&span.name, ""));
-        span.attributes = vec![
-            Attribute::text("rpc.system", "grpc"),
-            Attribute::text("rpc.service", service),
-            Attribute::text("rpc.method", method),
-            Attribute::number("rpc.grpc.status_code", code.into()),
-        ];
-        for (name, after) in steps {
-            let (name, time) = (name.to_owned(), span.start_time + after.as_nanos() as u64);
-            span.events.push(SpanEvent { time, name });
+        let mut span = SpanBuilder::from_name(call.name)
+            .with_kind(SpanKind::Server)
+            .with_start_time(call.began)
+            .start_with_context(&self.spans, &call.parent);
+        if !span.is_recording() {
+            return;
         }
-        span.status = (code != 0).then_some(otlp::STATUS_ERROR);
-        if self.spans.try_send(span).is_err() {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
+
+        let (service, method) = call.name.split_once('/').unwrap_or((call.name, ""));
+        span.set_attributes([
+            KeyValue::new("rpc.system", "grpc"),
+            KeyValue::new("rpc.service", service),
+            KeyValue::new("rpc.method", method),
+            KeyValue::new("rpc.grpc.status_code", i64::from(code)),
+        ]);
+        for (name, after) in steps {
+            span.add_event_with_timestamp(name, call.began + after, Vec::new());
+        }
+        if code != 0 {
+            span.set_status(Status::error(""));
+        }
+        span.end();
+    }
+}
+
+impl Drop for Tracer {
+    fn drop(&mut self) {
+        // The provider's own `drop` would block the runtime for five seconds while the collector is
+        // silent. The error only says that we have not waited.
+        let _ = self.provider.shutdown_with_timeout(Duration::ZERO);
+    }
+}
+
+impl Span {
+    /// Begins a call to `/package.Service/Method`. An invalid `traceparent` is ignored.
+    pub(crate) fn begin(path: &'static str, traceparent: Option<&[u8]>) -> Span {
+        let mut headers = HashMap::new();
+        if let Some(value) = traceparent {
+            let value = String::from_utf8_lossy(value).into_owned();
+            headers.insert("traceparent".to_owned(), value);
+        }
+        Span {
+            name: path.trim_start_matches('/'),
+            parent: TraceContextPropagator::new().extract_with_context(&Context::new(), &headers),
+            began: SystemTime::now(),
         }
     }
 }
 
-fn unix_nanos() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64
-}
-
-/// OpenTelemetry's ratio sampler: compares 63 bits of the id with a threshold.
-fn is_sampled(trace_id: u128, rate: u32) -> bool {
-    let bound = (1_u128 << 63) * u128::from(rate) / u128::from(MILLION);
-    u128::from(trace_id as u64 >> 1) < bound
-}
-
-/// Parses `00-<trace>-<parent>-<flags>` (W3C Trace Context). Returns the trace id, the id of the
-/// client's span, and whether the client samples the trace.
-fn parse_traceparent(header: &[u8]) -> Option<(u128, u64, bool)> {
-    let mut parts = str::from_utf8(header).ok()?.split('-');
-    let version = parts.next()?;
-    let mut hex = |digits: usize| {
-        let part = parts.next().filter(|part| part.len() == digits)?;
-        let is_lowercase = part.bytes().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f'));
-        u128::from_str_radix(part, 16).ok().filter(|_| is_lowercase)
-    };
-    let (trace_id, parent_id, flags) = (hex(32)?, hex(16)? as u64, hex(2)?);
-    // Later versions may have more fields.
-    let is_whole = version != "00" || parts.next().is_none();
-    let is_valid = version != "ff" && trace_id != 0 && parent_id != 0;
-    (is_whole && is_valid).then_some((trace_id, parent_id, flags & 1 == 1))
+fn sampler(rate: u32) -> Sampler {
+    let ratio = f64::from(rate) / f64::from(MILLION);
+    Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(ratio)))
 }
 
 #[cfg(test)]

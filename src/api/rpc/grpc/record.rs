@@ -49,8 +49,8 @@ impl CallRecord {
     }
 
     pub(super) fn begin_span(&mut self, tracer: Option<&Tracer>, traceparent: Option<&[u8]>) {
-        if let Some(tracer) = tracer.filter(|_| self.method.is_unary()) {
-            self.span = tracer.begin(self.method.path, traceparent).map(Box::new);
+        if tracer.is_some() && self.method.is_unary() {
+            self.span = Some(Box::new(Span::begin(self.method.path, traceparent)));
         }
     }
 
@@ -58,7 +58,7 @@ impl CallRecord {
     /// duration excludes the time that the client takes to read the response.
     pub(super) fn answered(&mut self, tracer: Option<&Tracer>, slow: &SlowCalls, code: Code) {
         if let (Some(tracer), Some(span)) = (tracer, self.span.take()) {
-            tracer.finish(*span, code as i32, self.steps.times());
+            tracer.finish(&span, code as i32, self.steps.times());
         }
         let spent = self.steps.spent();
         if spent > slow.threshold && self.method.is_unary() {
