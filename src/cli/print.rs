@@ -1,10 +1,18 @@
 //! Prints the tools' results in etcdutl's output formats.
 
 use clap::ValueEnum;
+use comfy_table::{CellAlignment, ContentLineStyle, LineStyle, Table, TableStyle};
 
 use crate::formats::snapshot::SnapshotStatus;
 use crate::logging::{escape_controls, is_control_or_direction};
 use crate::state::mvcc::HashKv;
+
+const ETCD_TABLE: TableStyle = TableStyle::new()
+    .top_border(LineStyle::new('┌', '─', '┬', '┐'))
+    .header_lines(ContentLineStyle::new('│', '│', '│'))
+    .header_separator(LineStyle::new('├', '─', '┼', '┤'))
+    .content_lines(ContentLineStyle::new('│', '│', '│'))
+    .bottom_border(LineStyle::new('└', '─', '┴', '┘'));
 
 /// The output format that `--write-out` selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -68,24 +76,27 @@ impl Form {
         if self == Form::Simple {
             return rows.iter().map(|row| row.join(", ") + "\n").collect();
         }
-        let widths: [usize; N] = std::array::from_fn(|column| {
-            let widths = rows.iter().map(|row| row[column].chars().count());
-            widths.fold(headers[column].len(), usize::max)
-        });
-        let rules = widths.map(|width| "─".repeat(width + 2));
-        let [top, middle, bottom] = ["┬", "┼", "┴"].map(|joint| rules.join(joint));
-        let mut text = format!("┌{top}┐\n│");
-        for (header, width) in headers.iter().zip(widths) {
-            text += &format!(" {header:^width$} │");
+
+        let mut table = Table::new();
+        table
+            .load_style(ETCD_TABLE)
+            .set_header(headers)
+            .add_rows(rows);
+        for column in table.column_iter_mut() {
+            column.set_cell_alignment(CellAlignment::Right);
         }
-        text += &format!("\n├{middle}┤\n");
-        for row in rows {
-            for (value, width) in row.iter().zip(widths) {
-                text += &format!("│ {value:>width$} ");
-            }
-            text += "│\n";
-        }
-        text + &format!("└{bottom}┘\n")
+
+        // etcd puts the odd space of a centred header on the right, and comfy-table on the left.
+        let widths = table
+            .column_max_content_widths()
+            .into_iter()
+            .map(usize::from);
+        table.set_header(
+            widths
+                .zip(headers)
+                .map(|(width, text)| format!("{text:^width$}")),
+        );
+        format!("{table}\n")
     }
 }
 
@@ -127,6 +138,20 @@ pub(super) fn rounded_bytes(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_table_has_etcdutls_layout_and_counts_columns() {
+        let rows = [["abcde", "1"], ["東京", ""]].map(|row| row.map(str::to_owned));
+        let expected = "\
+┌───────┬──────┐
+│  ID   │ HASH │
+├───────┼──────┤
+│ abcde │    1 │
+│  東京 │      │
+└───────┴──────┘
+";
+        assert_eq!(Form::Table.rows(["ID", "HASH"], &rows), expected);
+    }
 
     #[test]
     fn sizes_are_rounded_as_etcdutl_does() {
