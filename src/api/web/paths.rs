@@ -7,6 +7,23 @@ use axum::extract::Request;
 use axum::middleware::{self, Next};
 use axum::response::{Html, IntoResponse as _, Response};
 use http::{HeaderValue, Method, StatusCode, Uri, header};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+/// What Go encodes in a path. As in Go, a path that is already encoded is encoded a second time.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~')
+    .remove(b'$')
+    .remove(b'&')
+    .remove(b'+')
+    .remove(b',')
+    .remove(b'/')
+    .remove(b':')
+    .remove(b';')
+    .remove(b'=')
+    .remove(b'@');
 
 pub(super) fn normalize(router: Router) -> Router {
     let routed = Router::new().fallback_service(router);
@@ -25,7 +42,7 @@ async fn redirect_or_decode(mut request: Request, next: Next) -> Response {
 }
 
 pub(super) fn redirection(method: &Method, path: &str, query: Option<&str>) -> Response {
-    let location = with_query(escape(path), query);
+    let location = with_query(utf8_percent_encode(path, ESCAPED).to_string(), query);
     let Ok(value) = HeaderValue::try_from(&location) else {
         return StatusCode::BAD_REQUEST.into_response();
     };
@@ -54,19 +71,6 @@ fn clean(path: &str) -> String {
         clean.push('/');
     }
     clean
-}
-
-/// Percent-encodes a path. As in Go, a path that is already encoded is encoded a second time.
-fn escape(path: &str) -> String {
-    let mut escaped = String::new();
-    for byte in path.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte) {
-            escaped.push(byte.into());
-        } else {
-            escaped += &format!("%{byte:02X}");
-        }
-    }
-    escaped
 }
 
 fn with_query(path: String, query: Option<&str>) -> String {

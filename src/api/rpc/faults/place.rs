@@ -6,7 +6,17 @@
 use std::fmt;
 use std::str::FromStr;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
+
 use super::rule::{self, FaultAction};
+
+const ESCAPED_IN_KEY: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'-')
+    .remove(b':');
+const ESCAPED_IN_PATTERN: &AsciiSet = &ESCAPED_IN_KEY.remove(b'%').remove(b'*');
 
 /// Takes the place of the method for an event of a watch.
 pub(crate) const EVENT: &str = "Event";
@@ -46,7 +56,7 @@ impl FromStr for FaultPlace {
         } else {
             rule::method(method)?
         };
-        let pattern = escape(pattern.as_bytes(), b"%*");
+        let pattern = utf8_percent_encode(pattern, ESCAPED_IN_PATTERN).to_string();
         let Ok(number @ 1..) = number.parse::<u64>() else {
             return Err(malformed());
         };
@@ -76,19 +86,7 @@ impl fmt::Display for FaultPlace {
 pub(crate) fn key_text(key: &[u8]) -> String {
     /// A place must fit on a command line.
     const MAX_BYTES: usize = 256;
-    escape(&key[..key.len().min(MAX_BYTES)], b"")
-}
-
-fn escape(bytes: &[u8], also_kept: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"/._-:".contains(byte) || also_kept.contains(byte) {
-            text.push(char::from(*byte));
-        } else {
-            text += &format!("%{byte:02X}");
-        }
-    }
-    text
+    percent_encode(&key[..key.len().min(MAX_BYTES)], ESCAPED_IN_KEY).to_string()
 }
 
 /// Each part of the pattern between two slashes may have one `*`.

@@ -2,6 +2,7 @@
 //!
 //! gRPC allows other forms, but some clients, such as Erlang's eetcd, compare these fields literally.
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tonic::Status;
 
 use super::io::CallIo;
@@ -19,7 +20,13 @@ pub(super) fn send(
 ) {
     let code = i32::from(status.code()).to_string();
     let text = escape(status.message());
-    send_fields(transport, http_status, content_type, code.as_bytes(), &text);
+    send_fields(
+        transport,
+        http_status,
+        content_type,
+        code.as_bytes(),
+        text.as_bytes(),
+    );
 }
 
 fn send_fields(
@@ -39,16 +46,9 @@ fn send_fields(
 }
 
 /// Percent-encodes `%` and every byte outside printable ASCII. A space stays a space.
-fn escape(text: &str) -> Vec<u8> {
-    let mut escaped = Vec::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte == b'%' || !(b' '..=b'~').contains(&byte) {
-            escaped.extend(format!("%{byte:02X}").bytes());
-        } else {
-            escaped.push(byte);
-        }
-    }
-    escaped
+fn escape(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]
@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn only_percent_signs_and_unprintable_bytes_are_escaped() {
         let printable = r##"election: no leader "#<>`?{}~"##;
-        assert_eq!(escape(printable), printable.as_bytes());
-        assert_eq!(escape("5%\n\u{7f}é"), b"5%25%0A%7F%C3%A9");
+        assert_eq!(escape(printable), printable);
+        assert_eq!(escape("5%\n\u{7f}é"), "5%25%0A%7F%C3%A9");
     }
 }
