@@ -5,6 +5,8 @@
 
 use std::net::SocketAddr;
 
+use bstr::BStr;
+
 use crate::limits::{LogLimit, MAX_REASONS};
 
 /// The log message. `stele dev` finds these warnings by it, and repeats them in its summary.
@@ -40,29 +42,32 @@ pub(super) fn excerpt(bytes: &[u8]) -> String {
         shown = &shown[..shown.len() - last.invalid().len()];
     }
 
-    let mut text = String::new();
-    for chunk in shown.utf8_chunks() {
-        text.extend(chunk.valid().escape_debug());
-        text += &chunk.invalid().escape_ascii().to_string();
-    }
-    if shown.len() < bytes.len() {
-        text += "...";
-    }
-    text
+    let quoted = format!("{:?}", BStr::new(shown));
+    let dots = if shown.len() < bytes.len() { "..." } else { "" };
+    format!("{}{dots}", &quoted[1..quoted.len() - 1])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::logging::is_control_or_direction;
 
     #[test]
     fn an_excerpt_is_short_and_cannot_control_a_terminal() {
-        assert_eq!(excerpt("é\n\x1b\u{202e}".as_bytes()), r"é\n\u{1b}\u{202e}");
+        assert_eq!(excerpt("é\n\x1b\u{202e}".as_bytes()), r"é\n\x1b\u{202e}");
         assert_eq!(excerpt(b"a\xff"), r"a\xff");
         assert_eq!(excerpt(&[b'a'; 5000]).len(), MAX_EXCERPT_BYTES + 3);
         for start in ["", "a", "aa"] {
             let text = start.to_owned() + &"日".repeat(100);
             assert!(excerpt(text.as_bytes()).ends_with("日..."));
+        }
+    }
+
+    #[test]
+    fn every_control_and_direction_mark_is_escaped() {
+        for mark in ('\0'..=char::MAX).filter(|it| is_control_or_direction(*it)) {
+            let shown = excerpt(format!("a{mark}b").as_bytes());
+            assert!(shown.bytes().all(|it| it.is_ascii_graphic()), "{shown:?}");
         }
     }
 }
