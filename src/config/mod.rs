@@ -50,7 +50,7 @@ pub(crate) use options::memory::MemoryShares;
 pub(crate) use options::testing::Testing;
 pub(crate) use options::tls::{AutoTls, PeerTls};
 use sources::precedence::{FlagValues, Variables, value_of};
-pub(crate) use sources::yaml::{check_depth, decode_text};
+pub(crate) use sources::yaml::check_depth;
 pub(crate) use value::parse_duration;
 pub(crate) use value::{parse_bool, parse_size};
 

@@ -31,10 +31,7 @@ fn grant(server: &Server, ttl_seconds: u32) -> String {
 async fn a_transaction_is_read_as_people_type_it() {
     let server = start().await;
     for (input, output) in [
-        (
-            "\u{feff}mod(\"a\") = \"0\"\r\n\r\nput a 1\r\n",
-            "SUCCESS\n\nOK\n",
-        ),
+        ("mod(\"a\") = \"0\"\r\n\r\nput a 1\r\n", "SUCCESS\n\nOK\n"),
         (
             " value( 'a' )!='1'\n \t\ndel a\n\nget a",
             "FAILURE\n\na\n1\n",

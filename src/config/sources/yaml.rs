@@ -55,9 +55,12 @@ pub(super) struct YamlDocument {
 
 impl YamlDocument {
     pub(crate) fn parse(bytes: &[u8]) -> Result<YamlDocument, String> {
-        let text = decode_text(bytes)?;
-        // Skip the byte order mark that Windows editors add.
-        let text = text.trim_start_matches('\u{feff}');
+        // A byte order mark selects UTF-16, and is removed.
+        let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+        if is_malformed {
+            return Err("it is not UTF-8 or UTF-16 text; save the file as UTF-8".to_owned());
+        }
+        let text: &str = &text;
         check_depth(text)?;
         let documents = serde_norway::Deserializer::from_str(text);
         let reader = YamlReader {
@@ -117,22 +120,6 @@ fn repeated_anchor(text: &str) -> Option<&str> {
     let mut seen = HashSet::new();
     let mut names = words.filter_map(|word| word.strip_prefix('&'));
     names.find(|name| !name.is_empty() && !seen.insert(*name) && text.contains(&format!("*{name}")))
-}
-
-/// Reads UTF-8, or UTF-16 with a byte order mark.
-pub(crate) fn decode_text(bytes: &[u8]) -> Result<String, String> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => {
-            let text = String::from_utf8(bytes.to_vec());
-            return text.map_err(|error| format!("{error}; save the file as UTF-8"));
-        }
-    };
-    let (pairs, rest) = bytes.as_chunks();
-    let text = String::from_utf16(&Vec::from_iter(pairs.iter().copied().map(unit))).ok();
-    let text = text.filter(|_| rest.is_empty());
-    text.ok_or_else(|| "invalid UTF-16; save the file as UTF-8".to_owned())
 }
 
 impl YamlNode {

@@ -13,7 +13,7 @@ use base64::prelude::BASE64_STANDARD;
 use indexmap::IndexMap;
 use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 
-use crate::config::{check_depth, decode_text};
+use crate::config::check_depth;
 
 /// The limit for a text file, and for its keys and values once YAML's aliases are expanded.
 const MAX_BYTES: usize = 256 << 20;
@@ -71,9 +71,12 @@ impl InitialData {
 }
 
 fn parse(bytes: &[u8]) -> Result<KeysAndValues, String> {
-    let text = decode_text(bytes).map_err(|_| "it is not UTF-8 or UTF-16 text")?;
-    // Skip the byte order mark that Windows editors add.
-    let text = text.trim_start_matches('\u{feff}');
+    // A byte order mark selects UTF-16, and is removed.
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if is_malformed {
+        return Err("it is not UTF-8 or UTF-16 text".to_owned());
+    }
+    let text: &str = &text;
     if text.trim().is_empty() {
         return Err("it is empty".to_owned());
     }

@@ -105,7 +105,10 @@ fn tags_empty_documents_and_utf_16_are_accepted() {
         let bytes = Vec::from_iter(units.flat_map(to_bytes));
         assert_read(&bytes, "name=é pre-vote=false");
         let cut = options(&bytes[..bytes.len() - 1]);
-        assert_eq!(cut.unwrap_err(), "invalid UTF-16; save the file as UTF-8");
+        assert_eq!(
+            cut.unwrap_err(),
+            "it is not UTF-8 or UTF-16 text; save the file as UTF-8"
+        );
     }
 }
 

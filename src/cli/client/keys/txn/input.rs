@@ -11,8 +11,6 @@ use super::line::{RequestLine, parse_compare, parse_request};
 use crate::cli::write_stdout;
 use crate::proto::client::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
-const BYTE_ORDER_MARK: char = '\u{feff}';
-
 /// Linux silently cuts a longer line on a terminal to this length.
 const MAX_TERMINAL_LINE_BYTES: usize = 4096;
 
@@ -108,7 +106,7 @@ impl<R: BufRead> TxnReader<R> {
             return Err(self.locate(TxnLineError::TooLong));
         }
         let line = String::from_utf8(bytes).map_err(|_| self.locate(TxnLineError::Encoding))?;
-        let line = line.trim_start_matches(BYTE_ORDER_MARK).trim_end();
+        let line = line.trim_end();
         if line.contains('\r') {
             return Err(self.locate(TxnLineError::CarriageReturn));
         }
