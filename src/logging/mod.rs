@@ -33,7 +33,7 @@ use crate::state::storage::data_dir::pinned::with_real_paths;
 pub(crate) use audit::{AuditClass, AuditLog, AuditSettings};
 pub(crate) use ending::flush;
 pub(crate) use escape::{escape_controls, is_control_or_direction};
-use outbox::Outbox;
+pub(crate) use outbox::Outbox;
 use rotation::RotatingFile;
 pub(crate) use rotation::Rotation;
 

@@ -24,8 +24,8 @@ const LAST_LINES: usize = 16;
 /// The line that reports lost lines is shorter than this.
 const MAX_REPORT_BYTES: usize = 1 << 10;
 
-/// Dropping the outbox waits until all queued lines are written, unless it was abandoned.
-pub(super) struct Outbox {
+/// Dropping the outbox waits until all queued lines are written, unless it was detached or abandoned.
+pub(crate) struct Outbox {
     limits: QueueLimits,
     shared: Arc<OutboxQueue>,
     thread: Option<JoinHandle<()>>,
@@ -63,7 +63,7 @@ struct QueuedLines {
 impl Outbox {
     /// Starts a thread that calls `write` for each line. `write` may block; up to `max_lines` are
     /// queued meanwhile.
-    pub(super) fn start(
+    pub(crate) fn start(
         max_lines: usize,
         mut write: impl FnMut(&str) + Send + 'static,
     ) -> std::io::Result<Outbox> {
@@ -86,14 +86,19 @@ impl Outbox {
         })
     }
 
+    /// After this, dropping the outbox does not wait. The thread still writes the queued lines.
+    pub(crate) fn detach(&mut self) {
+        self.thread = None;
+    }
+
     /// Queues a line without waiting. Returns false if the queue is full.
-    pub(super) fn offer(&self, text: String) -> bool {
+    pub(crate) fn offer(&self, text: String) -> bool {
         let is_error = false;
         self.enqueue(QueuedLine { text, is_error }, self.limits)
     }
 
     /// Like [`Outbox::offer`], but also uses the room that is kept for errors.
-    pub(super) fn offer_error(&self, text: String) -> bool {
+    pub(crate) fn offer_error(&self, text: String) -> bool {
         let limits = QueueLimits {
             lines: self.limits.lines + self.limits.lines / ERROR_SHARE,
             bytes: self.limits.bytes + self.limits.bytes / ERROR_SHARE,
@@ -103,7 +108,7 @@ impl Outbox {
     }
 
     /// Waits until the lines that are queued now are written. Returns false at the deadline.
-    pub(super) fn flush(&self, deadline: Instant) -> bool {
+    pub(crate) fn flush(&self, deadline: Instant) -> bool {
         let mut lines = self.shared.state.lock();
         let taken = lines.taken;
         let changed = &self.shared.has_changed;
@@ -127,7 +132,7 @@ impl Outbox {
 
     /// If lines were dropped, queues the line that `report` makes of their number. It goes first, so
     /// that a slow reader gets it, and the last line still says why the process ends.
-    pub(super) fn report_loss_first(&self, report: impl FnOnce(u64) -> String) {
+    pub(crate) fn report_loss_first(&self, report: impl FnOnce(u64) -> String) {
         let lost = std::mem::take(&mut self.shared.state.lock().lost);
         if lost == 0 {
             return;
@@ -150,7 +155,7 @@ impl Outbox {
     /// Drops the queued lines, and leaves the thread to end when its write returns. Returns the
     /// number of lines that are not completely written.
     pub(super) fn abandon(&mut self) -> u64 {
-        self.thread = None;
+        self.detach();
         let mut lines = self.shared.state.lock();
         lines.waiting.clear();
         lines.waiting_bytes = 0;
@@ -159,7 +164,7 @@ impl Outbox {
 
     /// Returns and resets the number of dropped lines. Returns 0 while the queue is full, because a
     /// log line that reports the loss would be dropped too.
-    pub(super) fn take_lost(&self) -> u64 {
+    pub(crate) fn take_lost(&self) -> u64 {
         let mut lines = self.shared.state.lock();
         match lines.has_room(MAX_REPORT_BYTES, self.limits) {
             true => std::mem::take(&mut lines.lost),
