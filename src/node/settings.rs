@@ -154,7 +154,6 @@ pub(super) fn rpc(config: &Config) -> rpc::RpcSettings {
         max_txn_ops: config.max_txn_ops,
         max_inflight_bytes: config.memory.max_inflight_bytes,
         max_response_bytes: config.memory.max_response_bytes,
-        election_timeout: config.election_timeout,
         progress_notify_interval: config.watch_progress_interval,
         checks_reconfiguration: config.cluster.checks_reconfiguration,
         max_learners: config.cluster.max_learners,

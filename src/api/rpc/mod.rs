@@ -79,9 +79,6 @@ pub(crate) use crate::formats::snapshot::STORAGE_VERSION;
 /// gets etcd's error instead of gRPC's (LIM-2).
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
-/// A request waits for a leader this long, plus two election timeouts.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-
 #[derive(Debug, Clone)]
 pub(crate) struct RpcSettings {
     /// `--max-request-bytes` (LIM-1).
@@ -92,8 +89,6 @@ pub(crate) struct RpcSettings {
     pub max_inflight_bytes: usize,
     /// The most memory that one response may hold.
     pub max_response_bytes: usize,
-    /// Raft's election timeout. It affects how long a request waits for a leader (GEN-12, GEN-19).
-    pub election_timeout: Duration,
     /// How often idle watchers get a progress notification (WAT-37).
     pub progress_notify_interval: Duration,
     /// `--strict-reconfig-check` (CLU-7).
@@ -110,13 +105,6 @@ pub(crate) struct RpcSettings {
     pub has_eager_progress: bool,
     /// `--stele-report-health`.
     pub reports_health: bool,
-}
-
-impl RpcSettings {
-    /// How long a request may wait for the cluster (GEN-12).
-    fn request_timeout(&self) -> Duration {
-        REQUEST_TIMEOUT + 2 * self.election_timeout
-    }
 }
 
 /// The parts of a node that the services use.
@@ -181,7 +169,7 @@ impl Handles {
         let memory = MemoryBudget::new(
             settings.max_inflight_bytes,
             max_tasks,
-            settings.request_timeout(),
+            self.consensus.request_timeout(),
         );
         let memory = Arc::new(memory);
         let kv = Arc::new(self.kv(memory.clone()));
@@ -319,7 +307,7 @@ impl Handles {
                 lessor: self.lessor.clone(),
                 engine: self.engine.clone(),
                 peers: self.peers.clone(),
-                request_timeout: self.settings.request_timeout(),
+                request_timeout: self.consensus.request_timeout(),
                 key_permits: Arc::new(Semaphore::new(max_tasks)),
             }),
             ids: LeaseIds::new(self.member_id),

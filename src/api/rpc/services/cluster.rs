@@ -135,7 +135,7 @@ impl ClusterService {
     /// Followers forward the request, because only the leader knows a learner's progress.
     /// A leader that runs etcd checks the caller's token again.
     async fn promote(&self, id: u64, token: Option<&str>) -> Result<Vec<Member>> {
-        let deadline = tokio::time::Instant::now() + self.settings.request_timeout();
+        let deadline = tokio::time::Instant::now() + self.consensus.request_timeout();
         loop {
             let consensus = self.consensus.status();
             let outcome = if consensus.is_leader {

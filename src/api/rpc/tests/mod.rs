@@ -209,7 +209,6 @@ impl Fixture {
                 max_txn_ops: 128,
                 max_inflight_bytes: 1 << 30,
                 max_response_bytes: usize::MAX,
-                election_timeout: ELECTION_TIMEOUT,
                 progress_notify_interval: Duration::from_secs(600),
                 checks_reconfiguration: true,
                 max_learners: 1,

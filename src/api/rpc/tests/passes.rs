@@ -41,7 +41,7 @@ async fn calls_time_out_by_the_clock_of_their_connection() {
     let (cx, mut polled) = (&mut Context::from_waker(Waker::noop()), Poll::Pending);
     let mut poll_at = |time| batch.collect(time, || polled = both.as_mut().poll(cx));
     let began = tokio::time::Instant::now();
-    let timeout = began + REQUEST_TIMEOUT + 2 * ELECTION_TIMEOUT;
+    let timeout = began + Duration::from_secs(5) + 2 * ELECTION_TIMEOUT;
     assert_eq!(poll_at(began), Some(timeout));
     assert_eq!(poll_at(timeout - ELECTION_TIMEOUT), Some(timeout));
     assert_eq!(poll_at(timeout), None);

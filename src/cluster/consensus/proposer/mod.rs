@@ -486,6 +486,11 @@ impl Consensus {
     }
 
     /// Whether a write, a sync or an apply has failed. See [`Consensus::failed`].
+    /// How long a request may wait for the cluster (GEN-12).
+    pub(crate) fn request_timeout(&self) -> Duration {
+        self.inner.request_timeout
+    }
+
     pub fn has_failed(&self) -> bool {
         self.inner.shared.lifecycle.has_failed()
     }
