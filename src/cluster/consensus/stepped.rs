@@ -111,7 +111,7 @@ impl Stepped {
     }
 
     fn send(&self, event: DriveEvent) {
-        let sent = self.member.drive_inbox.try_send(event);
-        assert!(sent.is_ok(), "the inbox has room for all events in flight");
+        let sent = self.member.drive_inbox.send(event);
+        assert!(sent.is_ok(), "the drive loop has the inbox");
     }
 }

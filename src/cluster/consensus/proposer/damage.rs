@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::Consensus;
 use crate::cluster::consensus::error::ProposeError;
-use crate::cluster::consensus::queues::inbox::DriveEvent;
+use crate::cluster::consensus::queues::inbox::{DriveEvent, offer};
 use crate::cluster::consensus::replica::LogLoss;
 
 impl Consensus {
@@ -102,10 +102,7 @@ impl Consensus {
     /// Like [`Consensus::flushed`], but keeps no entries in case a peer falls behind later.
     pub(crate) fn trim_for_space(&self, applied: u64) {
         // If the inbox is full, the caller's next round asks again.
-        let _ = self
-            .inner
-            .drive
-            .try_send(DriveEvent::TrimForSpace { applied });
+        let _ = offer(&self.inner.drive, DriveEvent::TrimForSpace { applied });
     }
 
     /// Lets the log be trimmed. The store must be durable up to the index `applied`.

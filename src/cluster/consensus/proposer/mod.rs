@@ -17,16 +17,15 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::TrySendError;
 use std::time::{Duration, Instant};
 
+use flume::{Sender, TrySendError};
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use tokio::sync::oneshot;
 
 use super::error::ProposeError;
 use super::queues::callers::{CallerQueue, CallerQueues};
-use super::queues::channel::Sender;
-use super::queues::inbox::DriveEvent;
+use super::queues::inbox::{DriveEvent, offer};
 use super::queues::waiter::{Milestone, Outcome, Reader, Waiter};
 use super::replica::{Progress, Proposal, ServingState};
 use super::settings::ConsensusSettings;
@@ -276,12 +275,12 @@ impl Consensus {
         if for_proposals || for_readers {
             // A failed send is harmless. If the inbox is full, the loop is awake and will check the
             // queues. If the loop has ended, it has closed the queues and dropped the callers.
-            let _ = self.inner.drive.try_send(DriveEvent::Waiting);
+            let _ = offer(&self.inner.drive, DriveEvent::Waiting);
         }
     }
 
     fn send(&self, event: DriveEvent) -> Result<(), ProposeError> {
-        match self.inner.drive.try_send(event) {
+        match offer(&self.inner.drive, event) {
             Ok(()) if self.inner.shared.waiting.is_closed() => Err(ProposeError::Stopped),
             Ok(()) => Ok(()),
             Err(TrySendError::Full(_)) => Err(refuse(Overload::RaftQueue).into()),

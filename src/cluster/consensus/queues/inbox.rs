@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use flume::{Receiver, Sender, TrySendError};
 use raft::eraftpb::Message;
 use thiserror::Error;
 use tokio::sync::oneshot;
 
-use super::channel::{Receiver, Sender, bounded};
 use crate::cluster::consensus::replica::Progress;
 use crate::state::machine::Conf;
 
@@ -23,8 +23,8 @@ pub(in crate::cluster::consensus) const MAX_MESSAGES: usize = 1 << 17;
 /// queue would not help a drive loop that is this far behind.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
-/// The inbox's capacity: the peers' messages plus some events from local threads. A local thread
-/// blocks if the inbox is full.
+/// The length at which [`offer`] refuses an event: the peers' messages plus some local events. An
+/// event that must not be lost is sent without this check, and the work in flight limits their number.
 pub(in crate::cluster::consensus) const CAPACITY: usize = MAX_MESSAGES + 256;
 
 /// Everything that the drive loop reacts to, besides the clock.
@@ -101,8 +101,21 @@ impl Events {
 
 /// Creates the drive loop's inbox.
 pub fn inbox() -> (PeerInbox, Events) {
-    let (sender, receiver) = bounded(CAPACITY);
+    let (sender, receiver) = flume::unbounded();
     (PeerInbox::new(sender.clone()), Events { sender, receiver })
+}
+
+/// Queues an event unless the inbox is full. Each thread that offers at the same moment may add one more.
+pub(in crate::cluster::consensus) fn offer(
+    inbox: &Sender<DriveEvent>,
+    event: DriveEvent,
+) -> Result<(), TrySendError<()>> {
+    if inbox.len() >= CAPACITY {
+        return Err(TrySendError::Full(()));
+    }
+    inbox
+        .send(event)
+        .map_err(|_| TrySendError::Disconnected(()))
 }
 
 /// The message was dropped: the inbox is full, or the loop has ended.
@@ -203,7 +216,7 @@ impl PeerInbox {
     pub fn snapshot_sent(&self, id: u64, ok: bool) {
         // Bypassing the capacity is safe, because there is only one report per snapshot. Sending
         // fails only when the loop has ended.
-        let _ = self.events.force_send(DriveEvent::SnapshotSent { id, ok });
+        let _ = self.events.send(DriveEvent::SnapshotSent { id, ok });
     }
 
     /// Reports that a member of another cluster runs at a peer's URL.
@@ -219,6 +232,6 @@ impl PeerInbox {
     }
 
     fn send(&self, event: DriveEvent) -> Result<(), Full> {
-        self.events.try_send(event).map_err(|_| Full)
+        offer(&self.events, event).map_err(|_| Full)
     }
 }

@@ -20,9 +20,6 @@ const ENTRY_BYTES: usize = 256;
 /// No sync of more than this many election timeouts counts as usual. Most writes would time out.
 const MAX_USUAL_TIMEOUTS: u64 = 3;
 
-/// A full backlog has at most this many writes, apart from later votes.
-pub(in crate::cluster::consensus) const MAX_WRITES: usize = MAX_BYTES / WRITE_BYTES;
-
 /// Invariants: `bytes` is the sum of `writes`, and `sync_ticks` is 0 while there are no writes.
 #[derive(Default)]
 pub(super) struct Backlog {

@@ -92,7 +92,6 @@ use crate::state::machine::members::FIRST_ENTRY;
 use applying::Applying;
 use applying::lag::ApplyLag;
 use backlog::Backlog;
-pub(super) use backlog::MAX_WRITES;
 use elections::Election;
 use followers::in_flight::Windows;
 use followers::transfers::Transfers;

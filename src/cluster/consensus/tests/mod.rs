@@ -509,6 +509,7 @@ fn the_outcome_of_a_snapshot_reaches_a_full_inbox() {
     for _ in 0..queues::inbox::CAPACITY {
         inbox.unreachable(2);
     }
+    assert_eq!(inbox.step(Message::default()), Err(Full));
     inbox.snapshot_sent(2, true);
     let last = events.receiver.try_iter().last();
     assert!(matches!(

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fail::fail_point;
+use flume::Sender;
 use raft::eraftpb::{Entry, EntryType, Snapshot};
 use thiserror::Error;
 use tokio::runtime::Handle;
@@ -22,7 +23,6 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::apply_times::ApplyTimes;
 use crate::cluster::consensus::error::ProposeError;
-use crate::cluster::consensus::queues::channel::Sender;
 use crate::cluster::consensus::queues::inbox::DriveEvent;
 use crate::cluster::consensus::queues::readers::WaitingReaders;
 use crate::cluster::consensus::queues::waiter::{Outcome, Reader, Waiter};
@@ -368,7 +368,7 @@ impl Applier {
         let is_due = self.entries_since_flush >= self.entries_per_flush
             || self.bytes_since_flush >= BYTES_PER_FLUSH;
         // If the trim thread is busy, a later commit makes the request.
-        if is_due && self.flusher.room() > 0 {
+        if is_due && !self.flusher.is_full() {
             self.machine.prepare_flush()?;
             // Sending fails only if the trim thread has failed, which stops the member.
             let _ = self.flusher.try_send(applied);

@@ -7,13 +7,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::TryRecvError;
 
+use flume::{Receiver, Sender, TryRecvError};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
 use super::apply::{Applier, ApplyBatch, ApplyFailure};
-use crate::cluster::consensus::queues::channel::{Receiver, Sender, bounded};
 use crate::state::machine::Machine;
 
 /// Limit on the memory of the queued entries. Further committed entries wait in the raft log, and
@@ -27,7 +26,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// Creates the queue that feeds `applier`, and returns its two ends. `max_bytes` may lower its capacity.
 pub(super) fn apply_queue(applier: Applier, max_bytes: usize) -> (ApplyQueue, ApplyLoop) {
     // The number of batches has no limit of its own, because `CAPACITY_BYTES` bounds it.
-    let (sender, receiver) = bounded(usize::MAX);
+    let (sender, receiver) = flume::unbounded();
     let shared = Arc::new(SharedApplier {
         applier: Mutex::new(applier),
         in_flight: AtomicUsize::new(0),

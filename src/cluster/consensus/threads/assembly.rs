@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use flume::{Receiver, Sender};
+
 use super::apply::Applier;
 use super::apply_queue::{ApplyLoop, apply_queue};
 use super::drive::{Drive, DriveParts, Inbox};
@@ -11,10 +13,9 @@ use crate::cluster::consensus::Transport;
 use crate::cluster::consensus::error::ConsensusStartError;
 use crate::cluster::consensus::log;
 use crate::cluster::consensus::proposer::{self, Consensus};
-use crate::cluster::consensus::queues::channel::{Receiver, Sender, bounded};
 use crate::cluster::consensus::queues::inbox::{DriveEvent, Events};
 use crate::cluster::consensus::replica::raft_logger::raft_logger;
-use crate::cluster::consensus::replica::{LogWrite, MAX_WRITES, Replica, ReplicaStart};
+use crate::cluster::consensus::replica::{LogWrite, Replica, ReplicaStart};
 use crate::cluster::consensus::settings::ConsensusSettings;
 use crate::cluster::consensus::shared::SharedState;
 use crate::cluster::consensus::snapshot::{SnapshotInstaller, SnapshotSource};
@@ -161,8 +162,9 @@ pub(in crate::cluster::consensus) fn assemble(
 
     let published = machine.published();
     let drive_inbox = events.sender;
-    let (log_queue, writes) = bounded(MAX_WRITES);
-    let (flusher, flushes) = bounded(1);
+    // The replica's backlog limits the writes.
+    let (log_queue, writes) = flume::unbounded();
+    let (flusher, flushes) = flume::bounded(1);
     let log_writer = LogWriter::new(settings, log, flush_gate, shared.clone());
     let applier = Applier::new(
         settings,

@@ -21,12 +21,12 @@
 //! While the log's queue is full, the replica takes no more entries. In both cases proposals
 //! accumulate up to the limit on commands in flight (`proposer::permits`).
 
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
+use flume::{Receiver, Sender};
 use raft::eraftpb::Message;
 
 use super::apply::ApplyBatch;
@@ -35,7 +35,6 @@ use super::log_writer::LogWriter;
 use crate::cluster::consensus::error::ProposeError;
 use crate::cluster::consensus::histories;
 use crate::cluster::consensus::outbox::{Transport, peers_of};
-use crate::cluster::consensus::queues::channel::{Receiver, Sender};
 use crate::cluster::consensus::queues::inbox::{DriveEvent, Persisted};
 use crate::cluster::consensus::queues::readers::WaitingReaders;
 use crate::cluster::consensus::queues::waiter::{Milestone, Reader, Waiter};
@@ -139,7 +138,11 @@ impl Drive {
         self.may_block = true;
         self.begin();
         let mut timer = pin!(tokio::time::sleep_until(self.next_tick.into()));
+        let mut waking_event = None;
         while self.is_running() {
+            if let Some(event) = waking_event.take() {
+                self.handle(event);
+            }
             let Some(deadline) = self.work() else {
                 // Let the connections send this round's messages.
                 tokio::task::yield_now().await;
@@ -152,7 +155,7 @@ impl Drive {
             let events = &self.parts.inbox.events;
             tokio::select! {
                 biased;
-                () = poll_fn(|cx| events.poll_filled(cx)) => {}
+                Ok(event) = events.recv_async() => waking_event = Some(event),
                 () = &mut timer => {}
             }
         }
@@ -433,7 +436,7 @@ impl Drive {
     fn queue_write(&self, write: LogWrite) {
         // The replica limits its writes. The log writer ends only after a failure, which
         // ends this loop too.
-        let _ = self.parts.log_queue.force_send(write);
+        let _ = self.parts.log_queue.send(write);
     }
 
     fn persisted(&mut self, persisted: Persisted) {

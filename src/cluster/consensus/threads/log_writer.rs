@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fail::fail_point;
+use flume::{Receiver, Sender};
 use parking_lot::Mutex;
 
-use crate::cluster::consensus::queues::channel::{Receiver, Sender};
 use crate::cluster::consensus::queues::inbox::{DriveEvent, Persisted};
 use crate::cluster::consensus::replica::LogWrite;
 use crate::cluster::consensus::settings::ConsensusSettings;

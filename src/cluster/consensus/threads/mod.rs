@@ -25,9 +25,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use flume::Sender;
+
 use super::error::ConsensusStartError;
 use super::proposer::Consensus;
-use super::queues::channel::Sender;
 use super::queues::inbox::DriveEvent;
 use super::settings::ConsensusSettings;
 use super::shared::SharedState;

@@ -10,13 +10,13 @@
 //! thread if that needs RocksDB's mutex during one of its syncs, or if the memtables run out.
 
 use std::sync::Arc;
-use std::sync::mpsc::RecvTimeoutError;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use flume::{Receiver, RecvTimeoutError, Sender};
 use thiserror::Error;
 use tokio::sync::oneshot;
 
-use crate::cluster::consensus::queues::channel::{Receiver, Sender};
+use crate::cluster::consensus::queues::callers::CallerQueues;
 use crate::cluster::consensus::queues::inbox::DriveEvent;
 use crate::cluster::consensus::shared::SharedState;
 use crate::formats::wal::{Wal, WalError};
@@ -90,12 +90,12 @@ impl IdleChecks {
 impl Trimmer {
     /// Runs until the apply thread ends or something fails.
     pub(super) fn run(self, shared: &SharedState) {
-        if let Err(failure) = self.serve() {
+        if let Err(failure) = self.serve(&shared.waiting) {
             shared.lifecycle.fail(failure);
         }
     }
 
-    fn serve(&self) -> Result<(), TrimFailure> {
+    fn serve(&self, callers: &CallerQueues) -> Result<(), TrimFailure> {
         let mut checks = IdleChecks::default();
         loop {
             let is_held = self.engine.is_log_held();
@@ -104,8 +104,8 @@ impl Trimmer {
                 self.log
                     .recycle_all_but(self.engine.spared_log_segments())?;
             }
-            match self.requests.recv_until(Instant::now() + IDLE_CHECK) {
-                Ok(applied) => self.flush_and_trim(applied)?,
+            match self.requests.recv_timeout(IDLE_CHECK) {
+                Ok(applied) => self.flush_and_trim(applied, callers)?,
                 Err(RecvTimeoutError::Timeout) => {
                     self.flush_if_useful(&mut checks)?;
                     self.engine.merge_if_listed()?;
@@ -134,13 +134,17 @@ impl Trimmer {
         Ok(())
     }
 
-    fn flush_and_trim(&self, applied: u64) -> Result<(), TrimFailure> {
+    fn flush_and_trim(&self, applied: u64, callers: &CallerQueues) -> Result<(), TrimFailure> {
         self.engine.flush()?;
         tracing::debug!(index = applied, "flushed the store");
         let (pending, trimmed) = oneshot::channel();
         // Sending fails if the drive loop has ended. The log is then trimmed at shutdown or at the
         // next startup.
         let _ = self.drive.send(DriveEvent::Flushed { applied, pending });
+        // An event that is sent while the loop ends may stay in the channel forever.
+        if callers.is_closed() {
+            return Ok(());
+        }
         // The drive loop sends no value. It drops `pending`, which ends this wait with an error.
         let _ = trimmed.blocking_recv();
         Ok(())
@@ -149,8 +153,9 @@ impl Trimmer {
 
 #[cfg(test)]
 mod tests {
+    use flume::bounded;
+
     use super::*;
-    use crate::cluster::consensus::queues::channel::bounded;
     use crate::cluster::consensus::tests::fixture::open_engine;
     use crate::formats::wal::tests::{OWNER, state};
     use crate::formats::wal::{Entry, WalSettings};
@@ -184,7 +189,7 @@ mod tests {
         };
         assert!(flusher.send(3).is_ok() && flusher.send(3).is_ok());
         drop(flusher);
-        let serving = std::thread::spawn(move || trimmer.serve());
+        let serving = std::thread::spawn(move || trimmer.serve(&CallerQueues::new(1, 1)));
         let mut segments = Vec::new();
         while let Ok(DriveEvent::Flushed { applied, pending }) = events.recv() {
             let names = settings.dir.list().unwrap();
@@ -194,6 +199,25 @@ mod tests {
         }
         assert_eq!(segments, [3, 1]);
         serving.join().unwrap().unwrap();
+    }
+
+    #[test]
+    fn a_flush_does_not_wait_for_a_drive_loop_that_has_ended() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = WalSettings::on_disk(&dir.path().join("wal"));
+        let log = Wal::create(&settings, OWNER, LogId::default(), &state(1, 1, 0), &[]).unwrap();
+        let ((_flusher, requests), (drive, unread)) = (bounded(1), bounded(1));
+        let trimmer = Trimmer {
+            engine: open_engine(dir.path()),
+            log: Arc::new(log),
+            requests,
+            drive,
+        };
+        let callers = CallerQueues::new(1, 1);
+        callers.close();
+
+        trimmer.flush_and_trim(3, &callers).unwrap();
+        assert_eq!(unread.len(), 1);
     }
 
     #[test]
