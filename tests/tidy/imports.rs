@@ -80,8 +80,16 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ),
     (
         "entries",
-        &["auth", "machine", "mvcc::KeyRange", "snapshot", "wal"],
+        &[
+            "auth",
+            "earlier",
+            "machine",
+            "mvcc::KeyRange",
+            "snapshot",
+            "wal",
+        ],
     ),
+    ("earlier", &["log_id", "wal"]),
     (
         "import",
         &["entries", "log_id", "machine", "snapshot", "storage", "wal"],
@@ -111,7 +119,9 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ),
     (
         "consensus",
-        &["entries", "log_id", "machine", "storage", "turns", "wal"],
+        &[
+            "earlier", "entries", "log_id", "machine", "storage", "turns", "wal",
+        ],
     ),
     // `peers` needs `snapshot` for peers that run etcd.
     (
@@ -301,14 +311,19 @@ const CRATES: &[(&str, &[&str])] = &[
     ("librocksdb_sys", &["state/storage"]),
     (
         "raft",
-        &["cluster/consensus", "cluster/peers", "formats/wal"],
+        &[
+            "cluster/consensus",
+            "cluster/peers",
+            "formats/earlier/raft_engine.rs",
+            "formats/wal",
+        ],
     ),
     (
         "protobuf",
         &[
             "cluster/consensus",
             "cluster/peers",
-            "formats/wal/raft_engine.rs",
+            "formats/earlier/raft_engine.rs",
         ],
     ),
     (
@@ -363,6 +378,10 @@ const CRATES: &[(&str, &[&str])] = &[
     ("dns_lookup", &["net"]),
     ("simple_dns", &["net"]),
     ("resolv_conf", &["net"]),
+    ("opentelemetry", &["api/traces"]),
+    ("opentelemetry_proto", &["api/traces"]),
+    ("opentelemetry_sdk", &["api/traces"]),
+    ("indicatif", &["cli/progress.rs"]),
     ("flate2", &["api/rpc", "logging"]),
     ("clap", &["cli", "config/command.rs"]),
 ];

@@ -30,6 +30,7 @@ use source::{Source, read_all_sources, read_sources};
 /// Files whose results must depend on nothing but their input: the same
 /// entries give the same state on every member.
 const DETERMINISTIC: &[&str] = &[
+    "formats/earlier/first_format.rs",
     "formats/entries",
     "state/machine",
     "state/mvcc",
