@@ -48,6 +48,21 @@ pub(super) struct CallingPeer {
     pub(super) id: u64,
     pub(super) urls: Vec<String>,
     pub(super) history_id: HistoryId,
+    /// The member that it means to call.
+    to: Option<u64>,
+}
+
+impl CallingPeer {
+    /// Checks that the call is for the member `ours`, and comes from another one.
+    pub(super) fn check_receiver(&self, ours: u64) -> Result<(), HandshakeRefusal> {
+        if let Some(theirs) = self.to.filter(|to| *to != ours) {
+            return Err(HandshakeRefusal::Receiver { theirs, ours });
+        }
+        if self.id == ours {
+            return Err(HandshakeRefusal::NoHandshake("member id"));
+        }
+        Ok(())
+    }
 }
 
 /// Why a call is refused.
@@ -188,11 +203,7 @@ impl Handshake<'_> {
         if theirs != ours {
             return Err(HandshakeRefusal::Cluster { theirs, ours });
         }
-        let ours = settings.member_id;
-        if let Some(theirs) = self.to.filter(|to| *to != ours) {
-            return Err(HandshakeRefusal::Receiver { theirs, ours });
-        }
-        if self.from == 0 || self.from == ours {
+        if self.from == 0 {
             return Err(HandshakeRefusal::NoHandshake("member id"));
         }
         let urls = self
@@ -203,6 +214,7 @@ impl Handshake<'_> {
             id: self.from,
             urls: urls.take(MAX_URLS).map(str::to_owned).collect(),
             history_id: self.history_id,
+            to: self.to,
         })
     }
 }

@@ -432,6 +432,20 @@ async fn a_removed_member_is_told_so() {
     assert_eq!(told.message(), "member 1 has been removed from the cluster");
 }
 
+/// All members have been replaced, and one starts on its old data.
+#[tokio::test]
+async fn a_removed_member_is_told_so_by_a_peer_with_a_new_id() {
+    let (mut one, mut successor) = (start(1), start(5));
+    successor.transport.set_peers(&[], &[1, 2]);
+    one.transport.set_peers(&[peer(2, &successor.url)], &[]);
+    let peers = one.transport.peers();
+    let is_told = || {
+        one.send(message(MsgRequestPreVote, 1, 2, 1));
+        peers.removed().now_or_never()
+    };
+    wait_for("the removal", is_told).await;
+}
+
 /// A member that replays etcd's log has old member lists, which may lack its leader.
 #[tokio::test]
 async fn a_peer_that_is_missing_from_the_list_is_not_taken_for_removed() {
