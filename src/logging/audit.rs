@@ -60,7 +60,9 @@ impl AuditLog {
     fn start(settings: AuditSettings, mut file: impl Write + Send + 'static) -> io::Result<Self> {
         let losses = Arc::new(Losses::default());
         let write_errors = losses.clone();
-        let outbox = Outbox::start(MAX_LINES, move |line| {
+        // The file has only calls. `losses` reports the dropped ones in the server's log.
+        let no_report = |_| String::new();
+        let outbox = Outbox::start(MAX_LINES, no_report, move |line| {
             if let Err(error) = file.write_all(line.as_bytes()) {
                 write_errors.add(error);
             }

@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::outbox::Outbox;
-use super::{LogFormat, loss_report};
 
 /// Enough for a full queue on a busy host.
 const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -17,13 +16,13 @@ const MAX_FURTHER_WAIT: Duration = Duration::from_secs(1);
 /// How long a blocked output may delay the exit.
 pub(super) const MAX_EXIT_DELAY: Duration = MAX_WAIT.saturating_add(MAX_FURTHER_WAIT);
 
-/// The outputs of the global logger, and their format.
-static OUTPUTS: OnceLock<(Arc<[Outbox]>, LogFormat)> = OnceLock::new();
+/// The outputs of the global logger.
+static OUTPUTS: OnceLock<Arc<[Outbox]>> = OnceLock::new();
 
 /// Call this once, for the global logger.
 #[allow(unsafe_code, reason = "the standard library has no `atexit`")]
-pub(super) fn install(outboxes: Arc<[Outbox]>, format: LogFormat) {
-    OUTPUTS.get_or_init(|| (outboxes, format));
+pub(super) fn install(outboxes: Arc<[Outbox]>) {
+    OUTPUTS.get_or_init(|| outboxes);
 
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -41,7 +40,7 @@ pub(super) fn install(outboxes: Arc<[Outbox]>, format: LogFormat) {
 
 /// Waits until the lines that were logged so far are written.
 pub(crate) fn flush() {
-    let Some((outboxes, _)) = OUTPUTS.get() else {
+    let Some(outboxes) = OUTPUTS.get() else {
         return;
     };
     let deadline = Instant::now() + MAX_WAIT;
@@ -51,25 +50,20 @@ pub(crate) fn flush() {
 }
 
 extern "C" fn flush_at_end() {
-    if let Some((outboxes, format)) = OUTPUTS.get() {
-        flush_or_shorten(outboxes, *format, MAX_WAIT, MAX_FURTHER_WAIT);
+    if let Some(outboxes) = OUTPUTS.get() {
+        flush_or_shorten(outboxes, MAX_WAIT, MAX_FURTHER_WAIT);
     }
 }
 
 /// An output that is too slow for all lines still gets those that say why the process ends.
-pub(super) fn flush_or_shorten(
-    outboxes: &[Outbox],
-    format: LogFormat,
-    wait: Duration,
-    further_wait: Duration,
-) {
+pub(super) fn flush_or_shorten(outboxes: &[Outbox], wait: Duration, further_wait: Duration) {
     let deadline = Instant::now() + wait;
     for outbox in outboxes {
         if !outbox.flush(deadline) {
             outbox.shorten();
         }
         // No later event would report the loss.
-        outbox.report_loss_first(|lost| loss_report(lost, format));
+        outbox.report_loss_first();
     }
 
     for outbox in outboxes {

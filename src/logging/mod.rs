@@ -110,7 +110,7 @@ pub(crate) enum OpenLogError {
 pub(crate) fn init(settings: &LogSettings) -> Result<(), OpenLogError> {
     let outboxes = start_outboxes(settings)?;
     if subscriber(settings, outboxes.clone()).try_init().is_ok() {
-        ending::install(outboxes, settings.format);
+        ending::install(outboxes);
     }
     Ok(())
 }
@@ -124,8 +124,11 @@ fn start_outboxes(settings: &LogSettings) -> Result<Arc<[Outbox]>, OpenLogError>
             LogOutput::File(path) => open_file(&path, settings.rotation.clone())
                 .map_err(|source| OpenLogError::File { path, source })?,
         };
+        let format = settings.format;
+        let report = move |lost| loss_report(lost, format);
         // There is nowhere left to report a write error.
-        let outbox = Outbox::start(MAX_LINES, move |line| _ = sink.write_all(line.as_bytes()));
+        let write = move |line: &str| _ = sink.write_all(line.as_bytes());
+        let outbox = Outbox::start(MAX_LINES, report, write);
         outboxes.push(outbox.map_err(OpenLogError::Thread)?);
     }
     Ok(outboxes.into())
@@ -187,10 +190,6 @@ impl<S: Subscriber> Layer<S> for LineLayer {
         };
         let line = escape_controls(&line);
         for outbox in self.outboxes.iter() {
-            let lost = outbox.take_lost();
-            if lost > 0 {
-                outbox.offer(loss_report(lost, self.format));
-            }
             if *event.metadata().level() == Level::ERROR {
                 outbox.offer_error(line.to_string());
             } else {

@@ -21,12 +21,10 @@ const MAX_BYTES: usize = 16 << 20;
 /// Enough for the lines of a shutdown, without which the end of the log would look like a kill.
 const LAST_LINES: usize = 16;
 
-/// The line that reports lost lines is shorter than this.
-const MAX_REPORT_BYTES: usize = 1 << 10;
-
 /// Dropping the outbox waits until all queued lines are written, unless it was detached or abandoned.
 pub(crate) struct Outbox {
     limits: QueueLimits,
+    report: Box<dyn Fn(u64) -> String + Send + Sync>,
     shared: Arc<OutboxQueue>,
     thread: Option<JoinHandle<()>>,
 }
@@ -62,9 +60,10 @@ struct QueuedLines {
 
 impl Outbox {
     /// Starts a thread that calls `write` for each line. `write` may block; up to `max_lines` are
-    /// queued meanwhile.
+    /// queued meanwhile. `report` makes the text that stands for a number of dropped lines.
     pub(crate) fn start(
         max_lines: usize,
+        report: impl Fn(u64) -> String + Send + Sync + 'static,
         mut write: impl FnMut(&str) + Send + 'static,
     ) -> std::io::Result<Outbox> {
         let shared: Arc<OutboxQueue> = Arc::default();
@@ -81,6 +80,7 @@ impl Outbox {
                 lines: max_lines,
                 bytes: MAX_BYTES,
             },
+            report: Box::new(report),
             shared,
             thread: Some(thread.spawn(run)?),
         })
@@ -130,16 +130,16 @@ impl Outbox {
         lines.lost += dropped;
     }
 
-    /// If lines were dropped, queues the line that `report` makes of their number. It goes first, so
-    /// that a slow reader gets it, and the last line still says why the process ends.
-    pub(crate) fn report_loss_first(&self, report: impl FnOnce(u64) -> String) {
+    /// If lines were dropped, queues their report. It goes first, so that a slow reader gets it,
+    /// and the last line still says why the process ends.
+    pub(crate) fn report_loss_first(&self) {
         let lost = std::mem::take(&mut self.shared.state.lock().lost);
         if lost == 0 {
             return;
         }
         // It counts as an error, because the end may shorten the queue again after a panic.
         let line = QueuedLine {
-            text: report(lost),
+            text: (self.report)(lost),
             is_error: true,
         };
 
@@ -162,21 +162,16 @@ impl Outbox {
         lines.taken - lines.written
     }
 
-    /// Returns and resets the number of dropped lines. Returns 0 while the queue is full, because a
-    /// log line that reports the loss would be dropped too.
-    pub(crate) fn take_lost(&self) -> u64 {
-        let mut lines = self.shared.state.lock();
-        match lines.has_room(MAX_REPORT_BYTES, self.limits) {
-            true => std::mem::take(&mut lines.lost),
-            false => 0,
-        }
-    }
-
-    fn enqueue(&self, line: QueuedLine, limits: QueueLimits) -> bool {
+    fn enqueue(&self, mut line: QueuedLine, limits: QueueLimits) -> bool {
         let mut lines = self.shared.state.lock();
         if !lines.has_room(line.text.len(), limits) {
             lines.lost += 1;
             return false;
+        }
+        // In a slot of its own, a report would take the room of each line in a flood.
+        let lost = std::mem::take(&mut lines.lost);
+        if lost > 0 {
+            line.text.insert_str(0, &(self.report)(lost));
         }
         lines.waiting_bytes += line.text.len();
         lines.waiting.push_back(line);
@@ -228,7 +223,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::logging::LogFormat;
     use crate::logging::ending::flush_or_shorten;
 
     const MAX_LINES: usize = 100;
@@ -238,7 +232,8 @@ mod tests {
     fn outbox() -> (Outbox, SyncSender<()>, Receiver<String>) {
         let (go, gate) = sync_channel(2 * MAX_LINES);
         let (read, lines) = sync_channel(2 * MAX_LINES);
-        let outbox = Outbox::start(MAX_LINES, move |line| {
+        let report = |lost| format!("{lost} lost;");
+        let outbox = Outbox::start(MAX_LINES, report, move |line| {
             let _ = gate.recv();
             let _ = read.send(line.to_owned());
         });
@@ -254,7 +249,6 @@ mod tests {
         // The writer thread may already have taken one line.
         let lost = outbox.shared.state.lock().lost as usize;
         assert!((9..=10).contains(&lost), "{lost} lost");
-        assert!([0, lost as u64].contains(&outbox.take_lost()));
         let kept = MAX_LINES + 10 - lost;
         for number in 0..kept {
             go.send(()).unwrap();
@@ -263,12 +257,23 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_is_not_reported_while_the_queue_has_too_many_bytes() {
-        let (outbox, go, _lines) = outbox();
-        // The writer thread takes the first line, and then waits.
-        while outbox.offer("x".repeat(MAX_BYTES)) || outbox.shared.state.lock().taken < 2 {}
-        assert_eq!(outbox.take_lost(), 0);
+    fn a_slow_reader_gets_lines_between_the_reports_of_a_flood() {
+        let (outbox, go, lines) = outbox();
+        // The writer thread takes the first line, and then waits. Each of these lines fills the queue.
+        let long = "x".repeat(MAX_BYTES);
+        assert!(outbox.offer(long.clone()));
+        while !outbox.shared.state.lock().waiting.is_empty() {}
+        assert!(outbox.offer(long.clone()));
+        for _ in 0..3 {
+            assert!(!outbox.offer("dropped".to_owned()));
+        }
+
         drop(go);
+        assert!(outbox.flush(Instant::now() + Duration::from_secs(120)));
+        assert!(outbox.offer(long.clone()));
+        drop(outbox);
+        let written: Vec<_> = lines.iter().collect();
+        assert!(written == [long.clone(), long.clone(), format!("3 lost;{long}")]);
     }
 
     #[test]
@@ -298,7 +303,7 @@ mod tests {
         outbox.offer("stopped".to_owned());
 
         let outboxes = [outbox];
-        flush_or_shorten(&outboxes, LogFormat::Json, Duration::ZERO, Duration::ZERO);
+        flush_or_shorten(&outboxes, Duration::ZERO, Duration::ZERO);
         drop(go);
         assert!(outboxes[0].flush(Instant::now() + Duration::from_secs(120)));
 
@@ -307,7 +312,7 @@ mod tests {
         // The writer thread may already have taken the first line.
         let report = written.remove(usize::from(written[0] == "first"));
         let lost = MAX_LINES / 2 + 1 - LAST_LINES;
-        assert!(report.ends_with(&format!(":{lost}}}\n")), "{report}");
+        assert_eq!(report, format!("{lost} lost;"));
         written.dedup();
         assert_eq!(written, ["first", "last", "warning", "stopped"]);
     }

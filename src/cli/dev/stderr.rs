@@ -23,7 +23,7 @@ impl Stderr {
     /// The future waits a short time until all clones are dropped and their texts are written.
     pub(super) fn start() -> io::Result<(Stderr, impl Future<Output = ()>)> {
         let (running, ended) = oneshot::channel::<()>();
-        let mut outbox = Outbox::start(MAX_WAITING_TEXTS, move |text| {
+        let mut outbox = Outbox::start(MAX_WAITING_TEXTS, loss_report, move |text| {
             let _dropped_with_the_thread = &running;
             // There is nowhere left to report a write error.
             let _ = io::stderr().write_all(text.as_bytes());
@@ -35,17 +35,13 @@ impl Stderr {
 
     /// Prints an error or the summary, for which a flood leaves room.
     pub(super) fn print(&self, text: String) {
-        self.0.report_loss_first(loss_report);
+        self.0.report_loss_first();
         self.0.offer_error(text);
     }
 
     /// Prints a text that can come in floods.
     pub(super) fn print_if_room(&self, text: String) {
-        // A report of its own would take each free slot, and a slow reader would see nothing else.
-        match self.0.take_lost() {
-            0 => self.0.offer(text),
-            lost => self.0.offer_error(loss_report(lost) + &text),
-        };
+        self.0.offer(text);
     }
 
     /// Prints the text, and waits a short time until it is written.
