@@ -5,8 +5,6 @@
 
 use std::net::SocketAddr;
 
-use bstr::BStr;
-
 use crate::limits::{LogLimit, MAX_REASONS};
 
 /// The log message. `stele dev` finds these warnings by it, and repeats them in its summary.
@@ -42,9 +40,15 @@ pub(super) fn excerpt(bytes: &[u8]) -> String {
         shown = &shown[..shown.len() - last.invalid().len()];
     }
 
-    let quoted = format!("{:?}", BStr::new(shown));
-    let dots = if shown.len() < bytes.len() { "..." } else { "" };
-    format!("{}{dots}", &quoted[1..quoted.len() - 1])
+    let mut text = String::new();
+    for chunk in shown.utf8_chunks() {
+        text.extend(chunk.valid().escape_debug());
+        text += &chunk.invalid().escape_ascii().to_string();
+    }
+    if shown.len() < bytes.len() {
+        text += "...";
+    }
+    text
 }
 
 #[cfg(test)]
@@ -54,7 +58,7 @@ mod tests {
 
     #[test]
     fn an_excerpt_is_short_and_cannot_control_a_terminal() {
-        assert_eq!(excerpt("é\n\x1b\u{202e}".as_bytes()), r"é\n\x1b\u{202e}");
+        assert_eq!(excerpt("é\n\x1b\u{202e}".as_bytes()), r"é\n\u{1b}\u{202e}");
         assert_eq!(excerpt(b"a\xff"), r"a\xff");
         assert_eq!(excerpt(&[b'a'; 5000]).len(), MAX_EXCERPT_BYTES + 3);
         for start in ["", "a", "aa"] {
@@ -69,5 +73,10 @@ mod tests {
             let shown = excerpt(format!("a{mark}b").as_bytes());
             assert!(shown.bytes().all(|it| it.is_ascii_graphic()), "{shown:?}");
         }
+    }
+
+    #[test]
+    fn vowel_signs_stay_readable() {
+        assert_eq!(excerpt("ชื่อ हिन्दी".as_bytes()), "ชื่อ हिन्दी");
     }
 }

@@ -26,14 +26,14 @@ async fn each_call_is_shown_as_it_was_understood_and_the_summary_repeats_mistake
         (
             "kv/txn",
             mistyped,
-            r#"Txn if version("a") = 0 then Put "a" "\x1b[2J" -> OK succeeded=true revision=2"#,
+            r#"Txn if version("a") = 0 then Put "a" "\u{1b}[2J" -> OK succeeded=true revision=2"#,
         ),
         (
             "kv/range",
             json!({"key": "YQ==", "range_end": "Yg==", "limit": 5}),
             r#"Range prefix "a" limit=5 -> OK count=1 revision=2"#,
         ),
-        ("watch", watch, r#"Event PUT "a" "\x1b[2J" revision=2"#),
+        ("watch", watch, r#"Event PUT "a" "\u{1b}[2J" revision=2"#),
         (
             "kv/txn",
             json!({"success": [{}]}),
