@@ -30,6 +30,9 @@ const QUEUE_SPANS: usize = 2048;
 const BATCH_SPANS: usize = 512;
 const BATCH_DELAY: Duration = Duration::from_secs(5);
 
+/// The offsets of the dashes in a `traceparent`: after the version, the trace id and the parent's id.
+const DASHES: [usize; 3] = [2, 35, 52];
+
 /// The denominator of the sampling rate.
 pub(crate) const MILLION: u32 = 1_000_000;
 
@@ -135,7 +138,9 @@ impl Span {
     /// Begins a call to `/package.Service/Method`. An invalid `traceparent` is ignored.
     pub(crate) fn begin(path: &'static str, traceparent: Option<&[u8]>) -> Span {
         let mut headers = HashMap::new();
-        if let Some(value) = traceparent {
+        // The SDK does not check the lengths of the fields.
+        let has_dashes = |value: &&[u8]| DASHES.iter().all(|at| value.get(*at) == Some(&b'-'));
+        if let Some(value) = traceparent.filter(has_dashes) {
             let value = String::from_utf8_lossy(value).into_owned();
             headers.insert("traceparent".to_owned(), value);
         }

@@ -71,6 +71,7 @@ fn is_valid(traceparent: &str) -> bool {
 fn an_invalid_traceparent_is_ignored() {
     for text in [
         "",
+        "0-1-1-1",
         "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331",
         "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01-more",
         "ff-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
@@ -136,6 +137,18 @@ async fn a_silent_collector_fails_the_batch() {
     let outcome = tokio::time::timeout(Duration::from_secs(60), export).await;
     let error = outcome.unwrap().err().unwrap().to_string();
     assert_eq!(error, "the collector did not answer within 50ms");
+}
+
+#[tokio::test]
+async fn the_batch_after_a_failed_one_connects_again() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let collector = Collector::new(listener.local_addr().unwrap().to_string());
+    for _ in 0..2 {
+        let hang_up = async { drop(listener.accept().await.unwrap()) };
+        let both = async { tokio::join!(collector.export(Vec::new()), hang_up) };
+        let outcome = tokio::time::timeout(Duration::from_secs(60), both).await;
+        assert!(outcome.unwrap().0.is_err());
+    }
 }
 
 #[tokio::test]
