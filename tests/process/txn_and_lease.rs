@@ -68,6 +68,7 @@ async fn an_unclear_transaction_is_not_sent() {
         ("put a 1", "line 1: requests must follow an empty line"),
         ("\nmod('a') = '1'", "line 2: compares must come before"),
         ("\nput a 1\n\n\nput b 1", "line 5: the third empty line"),
+        ("\u{feff}mod('a') = '0'\n\nput a 1\n\n\n", "line 1: "),
         ("mod(a) = 1", "line 1: expected one compare"),
         ("m('a') = '0' && m('b') = '1'", "expected one compare"),
         ("mod('a') >= '1'", "unknown operator \">=\""),

@@ -7,7 +7,7 @@ use std::ops::Deref;
 
 use super::error::ConsensusStartError;
 use super::proposer::Consensus;
-use super::queues::inbox::{DriveEvent, Persisted};
+use super::queues::inbox::{DriveEvent, Persisted, offer};
 use super::replica::{LogWrite, Progress};
 use super::settings::ConsensusSettings;
 use super::threads::assembly::{Assembled, MemberParts, assemble};
@@ -111,7 +111,7 @@ impl Stepped {
     }
 
     fn send(&self, event: DriveEvent) {
-        let sent = self.member.drive_inbox.send(event);
-        assert!(sent.is_ok(), "the drive loop has the inbox");
+        let sent = offer(&self.member.drive_inbox, event);
+        assert!(sent.is_ok(), "the inbox has room for all events in flight");
     }
 }

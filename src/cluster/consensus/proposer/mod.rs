@@ -484,12 +484,12 @@ impl Consensus {
         self.inner.shared.lifecycle.stopped().await;
     }
 
-    /// Whether a write, a sync or an apply has failed. See [`Consensus::failed`].
     /// How long a request may wait for the cluster (GEN-12).
     pub(crate) fn request_timeout(&self) -> Duration {
         self.inner.request_timeout
     }
 
+    /// Whether a write, a sync or an apply has failed. See [`Consensus::failed`].
     pub fn has_failed(&self) -> bool {
         self.inner.shared.lifecycle.has_failed()
     }

@@ -3,6 +3,7 @@
 use raft::eraftpb::MessageType::MsgAppend;
 
 use super::*;
+use crate::cluster::consensus::queues::inbox::offer;
 use crate::cluster::consensus::threads::assembly::{Assembled, assemble};
 
 /// Each queue may take an eighth of this, which is four entries.
@@ -31,7 +32,7 @@ fn few_entries_wait_for_a_stalled_store() {
         member.drive.round();
         for write in member.writes.try_iter() {
             let persisted = DriveEvent::Persisted(member.log_writer.write(write).unwrap());
-            assert!(member.drive_inbox.try_send(persisted).is_ok());
+            assert!(offer(&member.drive_inbox, persisted).is_ok());
         }
         member.drive.round();
     }
