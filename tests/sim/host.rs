@@ -351,8 +351,8 @@ impl Life {
     /// Whether a learner has caught up with this leader, as `MemberPromote` requires.
     pub fn may_promote(&self, learner: u64) -> bool {
         let committed = self.consensus.status().committed_index;
-        let progress = self.stepped.progress(learner);
-        progress.is_some_and(|it| it.is_recent_active && it.matched * 10 >= committed * 9)
+        let matched = self.stepped.matched(learner);
+        matched.is_some_and(|matched| matched * 10 >= committed * 9)
     }
 
     /// Whether a flush would wait for the log. This thread cannot wait, so it must try again later.

@@ -8,7 +8,7 @@ use std::ops::Deref;
 use super::error::ConsensusStartError;
 use super::proposer::Consensus;
 use super::queues::inbox::{DriveEvent, Persisted, offer};
-use super::replica::{LogWrite, Progress};
+use super::replica::LogWrite;
 use super::settings::ConsensusSettings;
 use super::threads::assembly::{Assembled, MemberParts, assemble};
 use crate::state::machine::Machine;
@@ -44,9 +44,9 @@ impl Stepped {
         self.member.drive.round();
     }
 
-    /// Like [`Consensus::progress`].
-    pub fn progress(&self, member_id: u64) -> Option<Progress> {
-        self.member.drive.progress(member_id)
+    /// Like [`Consensus::matched`].
+    pub fn matched(&self, member_id: u64) -> Option<u64> {
+        self.member.drive.matched(member_id)
     }
 
     /// Whether events wait for [`Stepped::drive`].

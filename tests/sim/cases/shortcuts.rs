@@ -64,7 +64,7 @@ fn an_idle_leader_learns_of_an_acknowledgement_that_was_lost() {
         let is_matched = |world: &mut World| {
             let life = life(world, leader);
             let committed = life.consensus.status().committed_index;
-            life.stepped.progress(unheard).unwrap().matched == committed
+            life.stepped.matched(unheard).unwrap() == committed
         };
         assert!(!is_matched(&mut world));
         world.network.unblock();

@@ -213,8 +213,7 @@ impl ClusterService {
     async fn is_learner_ready(&self, id: u64) -> Result<bool, ProposeError> {
         let deadline = tokio::time::Instant::now() + ACKNOWLEDGEMENT_LIMIT;
         loop {
-            let progress = self.consensus.progress(id).await?;
-            let matched = progress.map_or(0, |progress| progress.matched);
+            let matched = self.consensus.matched(id).await?.unwrap_or(0);
             let is_ready = is_ready(matched, self.consensus.status().committed_index);
             if is_ready || tokio::time::Instant::now() >= deadline {
                 return Ok(is_ready);

@@ -27,7 +27,7 @@ use super::error::ProposeError;
 use super::queues::callers::{CallerQueue, CallerQueues};
 use super::queues::inbox::{DriveEvent, offer};
 use super::queues::waiter::{Milestone, Outcome, Reader, Waiter};
-use super::replica::{Progress, Proposal, ServingState};
+use super::replica::{Proposal, ServingState};
 use super::settings::ConsensusSettings;
 use super::shared::{GroupStatus, SharedState};
 use super::ticket::Ticket;
@@ -412,10 +412,10 @@ impl Consensus {
         raft.wait_for_leader(|leader| leader != from).await;
     }
 
-    /// The replication progress of a member. `None` on a follower, and for an unknown id.
-    pub async fn progress(&self, member_id: u64) -> Result<Option<Progress>, ProposeError> {
+    /// The end of a member's replicated log. `None` on a follower, and for an unknown id.
+    pub async fn matched(&self, member_id: u64) -> Result<Option<u64>, ProposeError> {
         let (reply, answer) = oneshot::channel();
-        self.send(DriveEvent::AskProgress { member_id, reply })?;
+        self.send(DriveEvent::AskMatched { member_id, reply })?;
         let answered = async { answer.await.map_err(|_| ProposeError::Stopped) };
         self.bounded(answered).await
     }

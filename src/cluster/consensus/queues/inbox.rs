@@ -12,7 +12,6 @@ use raft::eraftpb::Message;
 use thiserror::Error;
 use tokio::sync::oneshot;
 
-use crate::cluster::consensus::replica::Progress;
 use crate::state::machine::Conf;
 
 /// Limit on queued messages from peers. After a pause of the network, a whole window of tiny appends
@@ -54,9 +53,9 @@ pub(in crate::cluster) enum DriveEvent {
     TransferLeadership(u64),
     /// Transfers the leadership, if this member has it, to the best successor.
     StepAside,
-    AskProgress {
+    AskMatched {
         member_id: u64,
-        reply: oneshot::Sender<Option<Progress>>,
+        reply: oneshot::Sender<Option<u64>>,
     },
     AskSuccessors(oneshot::Sender<Vec<u64>>),
     Received(Received),

@@ -132,15 +132,6 @@ pub(crate) struct ReplicaStart<L> {
     pub catch_up_entries: Option<u64>,
 }
 
-/// What the leader knows of another member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Progress {
-    /// The member's log matches the leader's up to this index.
-    pub matched: u64,
-    /// Whether the member has responded within the last election timeout.
-    pub is_recent_active: bool,
-}
-
 /// One member's raft node, and the rules described in the [module documentation](self).
 ///
 /// Invariant: `trimmed <= applied <= sent to the machine <= committed <= last`.
@@ -392,14 +383,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.is_leader().then_some(self.node.raft.term)
     }
 
-    /// A member's progress. `None` on a follower, and for an unknown id.
-    pub(crate) fn progress(&self, member_id: u64) -> Option<Progress> {
+    /// The index up to which a member's log matches this leader's. `None` on a follower, and for an
+    /// unknown id.
+    pub(crate) fn matched(&self, member_id: u64) -> Option<u64> {
         let progress = self.node.raft.prs().get(member_id)?;
-        self.is_leader().then(|| Progress {
-            matched: progress.matched,
-            is_recent_active: member_id == self.id
-                || self.has_heard(member_id, self.election_ticks),
-        })
+        self.is_leader().then_some(progress.matched)
     }
 
     /// The number of peers to which this member sends heartbeats.

@@ -464,14 +464,10 @@ async fn a_learner_follows_and_is_promoted() {
     assert!(status.is_learner && status.leader == first, "{status:?}");
     // The learner may apply an entry before its acknowledgement reaches the leader.
     let consensus = &cluster[1].consensus;
-    loop {
-        let progress = consensus.progress(2).await.unwrap().unwrap();
-        if progress.matched > 2 && progress.is_recent_active {
-            break;
-        }
+    while consensus.matched(2).await.unwrap().unwrap() <= 2 {
         sleep(Duration::from_millis(1)).await;
     }
-    assert_eq!(cluster[2].consensus.progress(1).await, Ok(None));
+    assert_eq!(cluster[2].consensus.matched(1).await, Ok(None));
     let refused = cluster.change(1, AddLearner, 3).await;
     assert_eq!(refused, Err(CommandError::TooManyLearners));
     cluster.change(1, Promote, 2).await.unwrap();

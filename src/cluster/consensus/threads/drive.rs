@@ -38,7 +38,7 @@ use crate::cluster::consensus::outbox::{Transport, peers_of};
 use crate::cluster::consensus::queues::inbox::{DriveEvent, Persisted};
 use crate::cluster::consensus::queues::readers::WaitingReaders;
 use crate::cluster::consensus::queues::waiter::{Milestone, Reader, Waiter};
-use crate::cluster::consensus::replica::{LogWrite, Progress, ReadyOutput, Replica};
+use crate::cluster::consensus::replica::{LogWrite, ReadyOutput, Replica};
 use crate::cluster::consensus::shared::SharedState;
 use crate::formats::wal::Wal;
 use crate::metrics;
@@ -216,8 +216,8 @@ impl Drive {
         }
     }
 
-    pub(in crate::cluster::consensus) fn progress(&self, member_id: u64) -> Option<Progress> {
-        self.parts.replica.progress(member_id)
+    pub(in crate::cluster::consensus) fn matched(&self, member_id: u64) -> Option<u64> {
+        self.parts.replica.matched(member_id)
     }
 
     pub(in crate::cluster::consensus) fn has_events(&self) -> bool {
@@ -277,9 +277,9 @@ impl Drive {
                 replica.transfer_leadership(to);
             }
             DriveEvent::StepAside => replica.step_aside(),
-            DriveEvent::AskProgress { member_id, reply } => {
+            DriveEvent::AskMatched { member_id, reply } => {
                 // Fails if the caller has given up.
-                let _ = reply.send(replica.progress(member_id));
+                let _ = reply.send(replica.matched(member_id));
             }
             DriveEvent::AskSuccessors(reply) => {
                 // Fails if the caller has given up.

@@ -22,7 +22,7 @@ fn a_member_answers_before_its_sync_but_acknowledges_after_it() {
         group.at(id).propose(7, "x");
         group.settle();
         assert_eq!(group.at(id).answered(), [7]);
-        assert_eq!(group.at(1).replica.progress(id).unwrap().matched, durable);
+        assert_eq!(group.at(1).replica.matched(id).unwrap(), durable);
     }
 }
 

@@ -828,7 +828,7 @@ fn proposals_during_a_leadership_transfer_are_not_lost() {
 fn an_old_rejection_does_not_set_a_follower_back() {
     let mut group = Group::led(3);
     let applied = group.write(10);
-    assert_eq!(group.at(1).replica.progress(2).unwrap().matched, applied);
+    assert_eq!(group.at(1).replica.matched(2).unwrap(), applied);
     // This makes the leader probe the follower again.
     group.at(1).replica.unreachable(2);
     let mut rejection = message(MsgAppendResponse, 2, 1, applied);
@@ -1046,11 +1046,8 @@ fn a_follower_that_installs_a_snapshot_counts_for_the_quorum() {
         group.tick(3);
     }
     assert!(group.at(3).replica.writes.is_installing());
-    let progress = group.at(1).replica.progress(3).expect("it still leads");
-    assert!(
-        progress.matched < applied,
-        "the snapshot is not acknowledged"
-    );
+    let matched = group.at(1).replica.matched(3).expect("it still leads");
+    assert!(matched < applied, "the snapshot is not acknowledged");
     assert_eq!(group.snapshots, []);
 }
 

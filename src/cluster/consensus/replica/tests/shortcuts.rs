@@ -57,7 +57,7 @@ fn a_lost_acknowledgement_is_repeated_after_one_heartbeat() {
     group.at(3).is_disk_fast = false;
     let written = group.write(1);
     assert_eq!(group.at(3).sync().len(), 1, "the response that is lost");
-    let matched = |group: &mut Group| group.at(1).replica.progress(3).unwrap().matched;
+    let matched = |group: &mut Group| group.at(1).replica.matched(3).unwrap();
     assert_eq!(matched(&mut group), written - 1);
     group.tick(1);
     assert_eq!(matched(&mut group), written);
