@@ -14,7 +14,6 @@ pub(crate) const SEVERAL_FOUNDERS: &str = "--stele-archive-restore needs --initi
     auto in a cluster of several members, because each founder could restore another state";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ArchiveOptions {
     pub url: String,
     pub retention: Duration,

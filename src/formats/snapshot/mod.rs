@@ -43,4 +43,4 @@ pub use restore::{load, quotas};
 pub(crate) use room::{check_room, check_room_for_stream, check_room_to_load, usable_bytes};
 pub(crate) use save::SaveError;
 pub(crate) use schema::STORAGE_VERSION;
-pub(crate) use stream::{Piece, stream, stream_with_version};
+pub(crate) use stream::{Piece, stream};

@@ -25,6 +25,8 @@ pub(crate) struct Piece {
     pub bytes: Bytes,
     /// The number of database bytes that follow this piece, excluding the checksum.
     pub remaining_bytes: u64,
+    /// The file's storage version, which is empty before 3.6.
+    pub version: String,
 }
 
 /// Encodes a store as an etcd database followed by its SHA-256, and calls `send` with each piece.
@@ -34,25 +36,16 @@ pub(crate) fn stream(
     go_on: impl FnMut() -> bool,
     mut send: impl FnMut(Piece) -> bool,
 ) -> Result<(), SaveError> {
-    stream_with_version(changes, go_on, |piece, _| send(piece))
-}
-
-/// Like [`stream()`], but `send` also gets the file's storage version, which is empty before 3.6.
-pub(crate) fn stream_with_version(
-    changes: &Changes,
-    go_on: impl FnMut() -> bool,
-    mut send: impl FnMut(Piece, &str) -> bool,
-) -> Result<(), SaveError> {
     let contents = Contents::read(changes)?;
     let version = contents.version.unwrap_or(Version::OWN);
     let buckets = small_buckets(changes, &contents, Some(version));
     drop(contents);
-    let stored_as = storage_version(version).unwrap_or_default();
     let open = |remaining_bytes| PieceWriter {
         remaining_bytes,
+        version: storage_version(version).unwrap_or_default(),
         buffer: Vec::with_capacity(BURST_BYTES),
         hasher: digest::Context::new(&SHA256),
-        send: move |piece| match send(piece, &stored_as) {
+        send: move |piece| match send(piece) {
             true => Ok(()),
             false => Err(io::ErrorKind::BrokenPipe.into()),
         },
@@ -67,6 +60,7 @@ pub(crate) fn stream_with_version(
 
 struct PieceWriter<S> {
     remaining_bytes: u64,
+    version: String,
     buffer: Vec<u8>,
     hasher: digest::Context,
     send: S,
@@ -78,6 +72,7 @@ impl<S: FnMut(Piece) -> io::Result<()>> PieceWriter<S> {
         (self.send)(Piece {
             bytes: Bytes::copy_from_slice(self.hasher.finish().as_ref()),
             remaining_bytes: 0,
+            version: self.version,
         })
     }
 }
@@ -102,6 +97,7 @@ impl<S: FnMut(Piece) -> io::Result<()>> Write for PieceWriter<S> {
             (self.send)(Piece {
                 bytes,
                 remaining_bytes: self.remaining_bytes,
+                version: self.version.clone(),
             })?;
         }
         Ok(())

@@ -591,7 +591,7 @@ fn a_snapshot_has_the_version_of_the_etcd_that_its_data_came_from() {
         assert_eq!(found.unwrap().text(), cluster);
         assert_eq!(file.status().unwrap().version, storage);
         let changes = fixture.store.changes().unwrap();
-        stream_with_version(&changes, || true, |_, told| told == storage).unwrap();
+        stream(&changes, || true, |piece| piece.version == storage).unwrap();
     }
 }
 

@@ -84,12 +84,12 @@ impl Snapshots {
             throttle.rest(&self.store);
             !is_cancelled()
         };
-        let send_piece = |piece: Piece, version: &str| {
+        let send_piece = |piece: Piece| {
             let response = SnapshotResponse {
                 header: None,
                 remaining_bytes: piece.remaining_bytes,
                 blob: piece.bytes,
-                version: version.to_owned(),
+                version: piece.version,
             };
             let (began, sending) = (Instant::now(), queue.send_timeout(Ok(response), timeout));
             let sent = runtime.block_on(self.shutdown.run_until_cancelled(sending));
@@ -102,7 +102,7 @@ impl Snapshots {
                 revision = changes.revision(),
                 "sending a snapshot to a client"
             );
-            snapshot::stream_with_version(&changes, go_on, send_piece)
+            snapshot::stream(&changes, go_on, send_piece)
         });
         let seconds = timer.stop_and_record();
         match sent {
