@@ -122,7 +122,7 @@ pub(crate) struct MemberReport {
     pub(crate) is_damaged: bool,
     pub(crate) applied_index: u64,
     pub(crate) state_bytes: u64,
-    pub(crate) space: Option<SpaceReport>,
+    pub(crate) space: SpaceReport,
     #[serde(default, skip_serializing_if = "HistoryId::is_unknown")]
     pub(crate) history_id: HistoryId,
     /// Set if the member leads, and has applied all entries of earlier terms.
@@ -136,7 +136,7 @@ pub(crate) struct LeaderReport {
     pub(crate) committed_index: u64,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct SpaceReport {
     pub(crate) is_full: bool,
     /// The most that a deletion may write on this member.
@@ -372,7 +372,11 @@ mod tests {
             is_damaged: true,
             applied_index: 4,
             state_bytes: 5,
-            space: None,
+            space: SpaceReport {
+                is_full: true,
+                deletion_room_bytes: 6,
+                connected: vec![3],
+            },
             history_id: HistoryId::default(),
             leadership: None,
         };
@@ -384,6 +388,7 @@ mod tests {
             "is_damaged": true,
             "applied_index": 4,
             "state_bytes": 5,
+            "space": {"is_full": true, "deletion_room_bytes": 6, "connected": [3]},
         }});
         let decoded: PeerState = serde_json::from_value(expected.clone()).unwrap();
         assert_eq!(
@@ -391,14 +396,6 @@ mod tests {
             to_json(&PeerState::Member(report.clone()))
         );
 
-        // The previous release ignores fields that it does not know.
-        report.space = Some(SpaceReport {
-            is_full: true,
-            deletion_room_bytes: 6,
-            connected: vec![3],
-        });
-        expected["Member"]["space"] =
-            json!({"is_full": true, "deletion_room_bytes": 6, "connected": [3]});
         report.history_id = 7.into();
         expected["Member"]["history_id"] = json!(7);
         assert_json(&PeerState::Member(report), expected);

@@ -114,7 +114,7 @@ fn report(member: &MemberData, space: SpaceReport) -> MemberReport {
         is_damaged: is_unsound(member),
         applied_index: status.applied_index,
         state_bytes: member.engine.last_total_bytes(),
-        space: Some(space),
+        space,
         history_id: member.published.history_id(),
         leadership: leader_term.map(|term| LeaderReport {
             term,

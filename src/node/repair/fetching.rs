@@ -266,7 +266,7 @@ mod tests {
                 is_damaged: false,
                 applied_index: LOG_BASE.index,
                 state_bytes: 0,
-                space: None,
+                space: Default::default(),
                 history_id: 7.into(),
                 leadership: None,
             };

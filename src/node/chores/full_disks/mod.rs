@@ -82,7 +82,7 @@ async fn ask_voters(member: &MemberData, peers: &Peers) -> Vec<Voter> {
             return Voter { id, report: None };
         }
         let reply = timeout(REPLY_TIMEOUT, member.ask(&voter)).await;
-        let report = reply.ok().flatten().and_then(|report| report.space);
+        let report = reply.ok().flatten().map(|report| report.space);
         Voter { id, report }
     };
     let mut voters = member.peers();

@@ -44,7 +44,7 @@ fn running(cluster_id: u64, has_leader: bool, listed: &[usize]) -> PeerState {
         is_damaged: false,
         applied_index: 9,
         state_bytes: 0,
-        space: None,
+        space: Default::default(),
         history_id: 0.into(),
         leadership: None,
     })

@@ -107,7 +107,7 @@ fn answer(world: &World, host: usize) -> Option<PeerState> {
         is_damaged: disk.mark.get().is_some(),
         applied_index: disk.last,
         state_bytes: disk.store_mib << 20,
-        space: Some(space_report(world, host)),
+        space: space_report(world, host),
         history_id: 0.into(),
         leadership: None,
     }))

@@ -115,6 +115,6 @@ impl FullDisks {
 fn voter(reply: Reply) -> Voter {
     Voter {
         id: reply.id,
-        report: reply.into_report().and_then(|report| report.space),
+        report: reply.into_report().map(|report| report.space),
     }
 }
