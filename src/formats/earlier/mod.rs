@@ -13,12 +13,13 @@
 //! | data format 3, as first written | today's | `format-3.tar.gz` | `tests/formats`: `a_server_has_everything_and_can_write` |
 //! | archive format 1, with the fields that older runs lack | `archive::format`, `archive::reading::lines` | `archive-1.tar.gz` | `tests/archive`: `an_archive_of_format_1_restores` |
 //!
-//! Three smaller differences have no sample file. Their tests prepare the old state themselves.
+//! Four smaller differences have no sample file. Their tests prepare the old state themselves.
 //!
 //! | difference | reader | test |
 //! |---|---|---|
 //! | a store's files without a checksum of the whole file | `storage::generation::soundness` | `a_file_without_a_checksum_is_verified_by_its_parts` |
 //! | a history index without sub-revisions | `mvcc::indexes::history_sizes` | `an_index_of_release_0_6_costs_two_look_ups_for_each_change_of_a_transaction` |
+//! | saved counts without byte sizes | `mvcc::indexes::counts` | `saved_counts_that_cannot_be_decoded_are_replaced` |
 //! | the default data directory `NAME.stele` | `config` | `tests/process`: `the_default_directory_is_etcds_unless_the_earlier_default_has_data` |
 //!
 //! The readers in `state` stay there, because that layer may not import this one.
