@@ -69,9 +69,12 @@ mod tests {
 
     #[test]
     fn every_control_and_direction_mark_is_escaped() {
-        for mark in ('\0'..=char::MAX).filter(|it| is_control_or_direction(*it)) {
+        for mark in ('\0'..=char::MAX).filter(|mark| is_control_or_direction(*mark)) {
             let shown = excerpt(format!("a{mark}b").as_bytes());
-            assert!(shown.bytes().all(|it| it.is_ascii_graphic()), "{shown:?}");
+            assert!(
+                shown.bytes().all(|byte| byte.is_ascii_graphic()),
+                "{shown:?}"
+            );
         }
     }
 

@@ -56,7 +56,10 @@ impl ProgressBar {
 
     /// In a template, `wide_msg` is the text, cut at the terminal's edge.
     fn draw(&mut self, template: &str, part: f64, text: impl FnOnce() -> String) {
-        if self.interval.is_none_or(|it| self.shown_at.elapsed() < it) {
+        if self
+            .interval
+            .is_none_or(|interval| self.shown_at.elapsed() < interval)
+        {
             return;
         }
 

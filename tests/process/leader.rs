@@ -186,7 +186,8 @@ async fn a_waiting_call_without_a_lease_leaves_no_key_after_a_long_cut() {
     let cluster = Cluster::start(&[Program::Stele; 3], settings).await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
-    let (member, other) = (&cluster.servers[follower], &cluster.servers[leader]);
+    let member = &cluster.servers[follower];
+    let other = &cluster.servers[leader];
     other
         .client()
         .must(LeaseGrantRequest { id: 2, ttl: 3600 })

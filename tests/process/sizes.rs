@@ -45,7 +45,8 @@ impl Member {
     }
 
     fn apply(&mut self, request: impl Into<Body>) {
-        let (index, body) = (self.machine.last_applied().index + 1, Some(request.into()));
+        let index = self.machine.last_applied().index + 1;
+        let body = Some(request.into());
         let command = Command { header: None, body };
         self.machine.apply(index, 1, &command).unwrap().unwrap();
         if index.is_multiple_of(16) {
@@ -186,7 +187,8 @@ fn sizes_equal_a_full_scan() {
             drop(member);
             member = Member::open(&path);
         } else if round == 2 {
-            let (copy, applied) = (dir.path().join("copy"), member.machine.last_applied());
+            let copy = dir.path().join("copy");
+            let applied = member.machine.last_applied();
             member.engine.checkpoint(&copy).unwrap();
             path = dir.path().join(round.to_string());
             member = Member::open(&path);

@@ -116,7 +116,8 @@ impl World {
         let Some(peer) = peers.filter(fits).choose(&mut self.rng) else {
             return;
         };
-        let (engine, applied) = (peer.engine.clone(), peer.stepped.machine().last_applied());
+        let engine = peer.engine.clone();
+        let applied = peer.stepped.machine().last_applied();
         self.hosts[at].adopt(&engine);
         self.around.oracle.lock().counts.replaced_stores += 1;
         self.note(|| format!("member {id} gets a peer's store at {applied:?}"));

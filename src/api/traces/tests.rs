@@ -166,7 +166,9 @@ async fn a_collector_gets_spans_with_their_steps() {
     let request: ExportTraceServiceRequest = prost::Message::decode(body.slice(5..)).unwrap();
     let server = &request.resource_spans[0];
     let attributes = &server.resource.as_ref().unwrap().attributes;
-    let id = attributes.iter().find(|it| it.key == "service.instance.id");
+    let id = attributes
+        .iter()
+        .find(|pair| pair.key == "service.instance.id");
     let id = id.unwrap().value.clone().unwrap().value;
     assert_eq!(id, Some(Value::StringValue("m1".to_owned())));
     assert_eq!(attributes.len(), 2);

@@ -257,7 +257,8 @@ pub(crate) fn describe_permissions(permissions: &[Permission]) -> String {
     let mut permissions: Vec<String> = permissions
         .iter()
         .map(|each| {
-            let (key, end) = (quoted(&each.key), quoted(&each.range_end));
+            let key = quoted(&each.key);
+            let end = quoted(&each.range_end);
             format!("type {} from {key} to {end}", each.perm_type)
         })
         .collect();

@@ -97,7 +97,8 @@ pub(crate) fn load_from_peer(
     let mut cluster = rows.cluster;
     // An etcd that has just restarted may announce an index that its database has already passed.
     // Refuse such a snapshot, or the entries between the two indexes would be applied twice.
-    let (found, expected) = (cluster.applied.index, announced.applied.index);
+    let found = cluster.applied.index;
+    let expected = announced.applied.index;
     if found > expected {
         let problem =
             format!("its consistent index is {found}, but the raft snapshot has index {expected}");

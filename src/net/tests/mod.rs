@@ -63,7 +63,8 @@ pub(crate) async fn serve_pipe(
     services: PortServices<Router>,
 ) -> Result<(), axum::BoxError> {
     let guard = OpenConnections::default().add(Slots::new(1).take().await);
-    let (client, limits) = (ClientInfo::default(), h2::Limits::default());
+    let client = ClientInfo::default();
+    let limits = h2::Limits::default();
     connection::serve_http(Box::new(pipe), client, &services, limits, guard).await
 }
 

@@ -68,7 +68,9 @@ pub(super) async fn respond(
         let text = "Only the console's own page may call this path. Other clients use /v3/.";
         return error(StatusCode::FORBIDDEN, text);
     }
-    let is_auth_enabled = state.member().is_some_and(|it| it.is_auth_enabled());
+    let is_auth_enabled = state
+        .member()
+        .is_some_and(|member| member.is_auth_enabled());
     if request.extensions().get::<NeedsLogin>().is_some() && !is_auth_enabled {
         return refuse(&request, NEEDS_LOGIN);
     }

@@ -62,7 +62,8 @@ pub(crate) fn start(
     parts: MemberParts,
 ) -> Result<(Consensus, Threads), ConsensusStartError> {
     let config = settings.raft_config(parts.machine.last_applied().index);
-    let (engine, log) = (parts.engine.clone(), parts.log.clone());
+    let engine = parts.engine.clone();
+    let log = parts.log.clone();
     let assembled = assemble(settings, config, parts)?;
     let consensus = assembled.consensus.clone();
     let threads = Threads {

@@ -303,7 +303,8 @@ async fn messages_of_a_lane_arrive_once_and_in_order() {
 #[tokio::test]
 async fn a_connection_measures_its_round_trip() {
     // All tests share the metrics, and no other has this id.
-    let (mut one, other) = (start(1), start(0x7e57));
+    let mut one = start(1);
+    let other = start(0x7e57);
     one.connect(other.peer()).await;
     let round_trips =
         crate::metrics::NETWORK_PEER_ROUND_TRIP_TIME_SECONDS.with_label_values(&["7e57"]);
@@ -435,7 +436,8 @@ async fn a_removed_member_is_told_so() {
 /// All members have been replaced, and one starts on its old data.
 #[tokio::test]
 async fn a_removed_member_is_told_so_by_a_peer_with_a_new_id() {
-    let (mut one, mut successor) = (start(1), start(5));
+    let mut one = start(1);
+    let mut successor = start(5);
     successor.transport.set_peers(&[], &[1, 2]);
     one.transport.set_peers(&[peer(2, &successor.url)], &[]);
     let peers = one.transport.peers();

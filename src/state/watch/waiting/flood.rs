@@ -129,7 +129,8 @@ mod tests {
 
         /// Returns how many of 10,000 puts, one each millisecond, wait for a pause to end.
         fn delayed_puts(&mut self) -> usize {
-            let (mut puts, mut delayed) = (0, 0);
+            let mut puts = 0;
+            let mut delayed = 0;
             while puts < 10_000 {
                 let mut pauses = self.round(MILLISECOND, 1);
                 puts += 1;

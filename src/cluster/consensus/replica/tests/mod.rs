@@ -161,7 +161,8 @@ fn member(id: u64, conf: &Conf) -> Member {
 /// The start of a proposed entry, by which the replica recognises it. A text follows in place of a request.
 fn encoded_header(id: u64) -> Vec<u8> {
     // Field by field, because a message would leave out the id 0.
-    let (mut header, mut encoded) = (Vec::new(), Vec::new());
+    let mut header = Vec::new();
+    let mut encoded = Vec::new();
     prost::encoding::uint64::encode(1, &id, &mut header);
     prost::encoding::bytes::encode(100, &header, &mut encoded);
     encoded
