@@ -138,10 +138,12 @@ impl PeerService {
             let refusal = HandshakeRefusal::RemovedInOtherHistory(caller.id);
             return Err(self.refuse(caller.id, refusal));
         }
-        // As in etcd, this comes first: a removed member may know none of today's ids.
-        self.check_removed(caller.id)?;
-        let checked = caller.check_receiver(self.group.local.settings.member_id);
-        checked.map_err(|refusal| self.refuse(caller.id, refusal))?;
+        let receiver = caller.check_receiver(self.group.local.settings.member_id);
+        // A removed member may know none of today's ids, so any peer with its history id tells it.
+        if receiver.is_ok() || caller.history_id == own {
+            self.check_removed(caller.id)?;
+        }
+        receiver.map_err(|refusal| self.refuse(caller.id, refusal))?;
         self.group.add_unlisted(caller.id, &caller.urls);
         Ok(caller.id)
     }
