@@ -44,6 +44,8 @@ struct OutboxQueue {
 struct QueuedLine {
     text: String,
     is_error: bool,
+    /// The number of dropped lines that the text reports.
+    reported: u64,
 }
 
 #[derive(Default)]
@@ -93,8 +95,12 @@ impl Outbox {
 
     /// Queues a line without waiting. Returns false if the queue is full.
     pub(crate) fn offer(&self, text: String) -> bool {
-        let is_error = false;
-        self.enqueue(QueuedLine { text, is_error }, self.limits)
+        let line = QueuedLine {
+            text,
+            is_error: false,
+            reported: 0,
+        };
+        self.enqueue(line, self.limits)
     }
 
     /// Like [`Outbox::offer`], but also uses the room that is kept for errors.
@@ -103,8 +109,12 @@ impl Outbox {
             lines: self.limits.lines + self.limits.lines / ERROR_SHARE,
             bytes: self.limits.bytes + self.limits.bytes / ERROR_SHARE,
         };
-        let is_error = true;
-        self.enqueue(QueuedLine { text, is_error }, limits)
+        let line = QueuedLine {
+            text,
+            is_error: true,
+            reported: 0,
+        };
+        self.enqueue(line, limits)
     }
 
     /// Waits until the lines that are queued now are written. Returns false at the deadline.
@@ -121,13 +131,15 @@ impl Outbox {
         let mut lines = self.shared.state.lock();
         let queued = lines.waiting.len();
         let last_lines = lines.waiting.split_off(queued.saturating_sub(LAST_LINES));
+        let dropped = lines.waiting.iter().filter(|line| !line.is_error);
+        let unreported: u64 = dropped.map(|line| line.reported).sum();
         lines.waiting.retain(|line| line.is_error);
         lines.waiting.extend(last_lines);
         lines.waiting_bytes = lines.waiting.iter().map(|line| line.text.len()).sum();
 
         let dropped = (queued - lines.waiting.len()) as u64;
         lines.written += dropped;
-        lines.lost += dropped;
+        lines.lost += dropped + unreported;
     }
 
     /// If lines were dropped, queues their report. It goes first, so that a slow reader gets it,
@@ -141,6 +153,7 @@ impl Outbox {
         let line = QueuedLine {
             text: (self.report)(lost),
             is_error: true,
+            reported: lost,
         };
 
         let mut lines = self.shared.state.lock();
@@ -169,9 +182,9 @@ impl Outbox {
             return false;
         }
         // In a slot of its own, a report would take the room of each line in a flood.
-        let lost = std::mem::take(&mut lines.lost);
-        if lost > 0 {
-            line.text.insert_str(0, &(self.report)(lost));
+        line.reported = std::mem::take(&mut lines.lost);
+        if line.reported > 0 {
+            line.text.insert_str(0, &(self.report)(line.reported));
         }
         lines.waiting_bytes += line.text.len();
         lines.waiting.push_back(line);
@@ -315,6 +328,22 @@ mod tests {
         assert_eq!(report, format!("{lost} lost;"));
         written.dedup();
         assert_eq!(written, ["first", "last", "warning", "stopped"]);
+    }
+
+    #[test]
+    fn the_losses_of_a_dropped_report_are_reported_again() {
+        let (outbox, go, lines) = outbox();
+        outbox.offer("first".to_owned());
+        while !outbox.shared.state.lock().waiting.is_empty() {}
+        assert!(!outbox.offer("x".repeat(MAX_BYTES + 1)));
+        for _ in 0..=LAST_LINES {
+            outbox.offer("warning".to_owned());
+        }
+
+        let outboxes = [outbox];
+        flush_or_shorten(&outboxes, Duration::ZERO, Duration::ZERO);
+        drop(go);
+        assert_eq!(lines.iter().nth(1).unwrap(), "2 lost;");
     }
 
     #[test]
