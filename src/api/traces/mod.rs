@@ -30,8 +30,8 @@ const QUEUE_SPANS: usize = 2048;
 const BATCH_SPANS: usize = 512;
 const BATCH_DELAY: Duration = Duration::from_secs(5);
 
-/// The offsets of the dashes in a `traceparent`: after the version, the trace id and the parent's id.
-const DASHES: [usize; 3] = [2, 35, 52];
+/// The lengths of a `traceparent`'s version, trace id, parent id and flags.
+const FIELD_BYTES: [usize; 4] = [2, 32, 16, 2];
 
 /// The denominator of the sampling rate.
 pub(crate) const MILLION: u32 = 1_000_000;
@@ -139,8 +139,11 @@ impl Span {
     pub(crate) fn begin(path: &'static str, traceparent: Option<&[u8]>) -> Span {
         let mut headers = HashMap::new();
         // The SDK does not check the lengths of the fields.
-        let has_dashes = |value: &&[u8]| DASHES.iter().all(|at| value.get(*at) == Some(&b'-'));
-        if let Some(value) = traceparent.filter(has_dashes) {
+        let has_whole_fields = |value: &&[u8]| {
+            let lengths = value.split(|byte| *byte == b'-').map(<[u8]>::len);
+            lengths.take(FIELD_BYTES.len()).eq(FIELD_BYTES)
+        };
+        if let Some(value) = traceparent.filter(has_whole_fields) {
             let value = String::from_utf8_lossy(value).into_owned();
             headers.insert("traceparent".to_owned(), value);
         }

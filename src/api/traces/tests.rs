@@ -72,6 +72,7 @@ fn an_invalid_traceparent_is_ignored() {
     for text in [
         "",
         "0-1-1-1",
+        "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-1",
         "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331",
         "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01-more",
         "ff-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
