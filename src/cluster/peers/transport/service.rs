@@ -134,15 +134,13 @@ impl PeerService {
     ) -> Result<u64, HandshakeRefusal> {
         let caller = caller.map_err(|refusal| self.refuse(0, refusal))?;
         let own = *self.group.local.history_id.read();
-        if caller.history_id.differs_from(own) && self.group.is_removed(caller.id) {
+        if !own.can_confirm(caller.history_id) && self.group.is_removed(caller.id) {
             let refusal = HandshakeRefusal::RemovedInOtherHistory(caller.id);
             return Err(self.refuse(caller.id, refusal));
         }
+        // As in etcd, this comes first: a removed member may know none of today's ids.
+        self.check_removed(caller.id)?;
         let receiver = caller.check_receiver(self.group.local.settings.member_id);
-        // A removed member may know none of today's ids, so any peer with its history id tells it.
-        if receiver.is_ok() || caller.history_id == own {
-            self.check_removed(caller.id)?;
-        }
         receiver.map_err(|refusal| self.refuse(caller.id, refusal))?;
         self.group.add_unlisted(caller.id, &caller.urls);
         Ok(caller.id)

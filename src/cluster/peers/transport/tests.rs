@@ -450,15 +450,18 @@ async fn a_removed_member_is_told_so_by_a_peer_with_a_new_id() {
 
 /// A restore can repeat the first ids of a cluster that still runs, and that has no history id.
 #[tokio::test]
-async fn a_restored_member_is_not_removed_by_a_peer_that_it_did_not_mean_to_call() {
-    let mut restored = start(1);
-    restored.transport.set_history_id(7.into());
-    let mut old = start(5);
-    old.transport.set_peers(&[], &[1, 2]);
-    restored.transport.set_peers(&[peer(2, &old.url)], &[]);
-    let told = refusal(&restored, 2).await;
-    let mismatch = "member ID mismatch: the call is for member 2, but this is member 5";
-    assert_eq!(told.message(), mismatch);
+async fn a_restored_member_is_not_removed_by_a_peer_without_a_history_id() {
+    // The peer has kept its first id, or has been replaced too.
+    for old_id in [2, 5] {
+        let mut restored = start(1);
+        restored.transport.set_history_id(7.into());
+        let mut old = start(old_id);
+        old.transport.set_peers(&[], &[1]);
+        restored.transport.set_peers(&[peer(2, &old.url)], &[]);
+        let told = refusal(&restored, 2).await;
+        let reason = "member 1 has another history than this member, in which it was removed";
+        assert_eq!(told.message(), reason);
+    }
 }
 
 /// A member that replays etcd's log has old member lists, which may lack its leader.

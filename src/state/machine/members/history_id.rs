@@ -44,6 +44,11 @@ impl HistoryId {
         differs(self.data, other.data) || differs(self.entry, other.entry)
     }
 
+    /// Whether `other` claims no history, or one that agrees with a known one here.
+    pub(crate) fn can_confirm(self, other: HistoryId) -> bool {
+        other.is_unknown() || (!self.is_unknown() && !self.differs_from(other))
+    }
+
     pub fn is_unknown(&self) -> bool {
         *self == HistoryId::default()
     }
