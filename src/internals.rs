@@ -216,7 +216,7 @@ pub fn read_json(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Vec<u8>,
 /// Converts protobuf to JSON, as the gateway does.
 pub fn write_json(descriptor: &MessageDescriptor, message: &[u8]) -> Result<Vec<u8>, BoxError> {
     let mut text = Vec::new();
-    writer::write(descriptor, message, &mut text)?;
+    writer::write(descriptor, message, writer::Style::Gateway, &mut text)?;
     Ok(text)
 }
 

@@ -223,7 +223,13 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("net", &["h2"]),
     (
         "web",
-        &["h2::STALL_LIMIT", "mistakes", "net", "storage::if_cached"],
+        &[
+            "h2::STALL_LIMIT",
+            "logging::escape_controls",
+            "mistakes",
+            "net",
+            "storage::if_cached",
+        ],
     ),
     // The log shows pinned paths as the real ones.
     ("logging", &["storage::data_dir::pinned"]),
@@ -293,6 +299,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "wal::LogRemains",
             "wal::first_index",
             "wal::metadata",
+            "web::gateway::writer",
         ],
     ),
     ("embed", &["config", "node", "net"]),

@@ -1,38 +1,61 @@
-//! Writes a response as `etcdctl -w json` does, which is not protobuf's own JSON: integers and
-//! enums are numbers, and fields keep their names and their order.
+//! Writes a response as `etcdctl -w json` does.
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use prost::Name;
-use prost_reflect::{DynamicMessage, ReflectMessage as _, Value};
 
-use crate::logging::escape_controls;
+use crate::api::web::gateway::writer::{self, Style};
 use crate::proto::POOL;
 
-pub(super) fn go_json<M: Name>(message: &M) -> String {
+pub(super) fn append_go_json<M: Name>(message: &M, text: &mut Vec<u8>) {
     let descriptor = POOL.get_message_by_name(&M::full_name());
-    let mut dynamic = DynamicMessage::new(descriptor.expect("the pool has all messages"));
-    let transcoded = dynamic.transcode_from(message);
-    transcoded.expect("a message fits its descriptor");
-    escape_controls(&of_value(&Value::Message(dynamic))).into_owned()
+    let descriptor = descriptor.expect("the pool has all messages");
+    let written = writer::write(&descriptor, &message.encode_to_vec(), Style::Etcdctl, text);
+    written.expect("a message fits its descriptor");
 }
 
-fn of_value(value: &Value) -> String {
-    match value {
-        Value::Message(message) => {
-            let fields = message.fields();
-            let fields = fields.map(|(it, value)| format!("\"{}\":{}", it.name(), of_value(value)));
-            let object = format!("{{{}}}", Vec::from_iter(fields).join(","));
-            // Go has a field for the `oneof` itself.
-            match message.descriptor().name() {
-                "ResponseOp" => format!("{{\"Response\":{object}}}"),
-                _ => object,
-            }
-        }
-        Value::List(items) => format!("[{}]", Vec::from_iter(items.iter().map(of_value)).join(",")),
-        Value::Bytes(bytes) => format!("\"{}\"", BASE64_STANDARD.encode(bytes)),
-        Value::String(text) => serde_json::Value::from(text.as_str()).to_string(),
-        // The responses have no maps, so the rest are numbers, enums and booleans.
-        scalar => scalar.to_string(),
+pub(super) fn go_json(message: &impl Name) -> String {
+    let mut text = Vec::new();
+    append_go_json(message, &mut text);
+    String::from_utf8(text).expect("JSON is UTF-8")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::client::etcdserverpb::response_op::Response;
+    use crate::proto::client::etcdserverpb::{PutResponse, ResponseOp, StatusResponse};
+    use crate::proto::client::mvccpb::event::EventType;
+    use crate::proto::client::mvccpb::{Event, KeyValue};
+
+    #[test]
+    fn integers_and_enums_are_numbers() {
+        let pair = KeyValue {
+            key: "a".into(),
+            lease: i64::MIN,
+            ..KeyValue::default()
+        };
+        let event = Event {
+            r#type: EventType::Delete.into(),
+            kv: Some(pair),
+            prev_kv: None,
+        };
+        let expected = r#"{"type":1,"kv":{"key":"YQ==","lease":-9223372036854775808}}"#;
+        assert_eq!(go_json(&event), expected);
+    }
+
+    #[test]
+    fn an_operation_has_a_field_for_its_oneof() {
+        let operation = ResponseOp {
+            response: Some(Response::ResponsePut(PutResponse::default())),
+        };
+        assert_eq!(go_json(&operation), r#"{"Response":{"response_put":{}}}"#);
+    }
+
+    #[test]
+    fn a_string_cannot_control_a_terminal() {
+        let status = StatusResponse {
+            errors: vec!["é\u{9b}".to_owned(), "\u{202e}".to_owned()],
+            ..StatusResponse::default()
+        };
+        assert_eq!(go_json(&status), r#"{"errors":["é\u009b","\u202e"]}"#);
     }
 }

@@ -60,7 +60,7 @@ pub(super) async fn to_json(method: &'static GatewayMethod, message: Bytes) -> R
         // Base64 adds a third to the size, and field names add about another third.
         let mut text = Vec::with_capacity(before.len() + 2 * message.len() + 64);
         text.extend_from_slice(before.as_bytes());
-        writer::write(&method.output, &message, &mut text)
+        writer::write(&method.output, &message, writer::Style::Gateway, &mut text)
             .map_err(|error| Status::internal(error.to_string()))?;
         text.extend_from_slice(after.as_bytes());
         Ok(text.into())

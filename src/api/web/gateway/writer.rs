@@ -1,9 +1,8 @@
 //! Converts encoded protobuf directly to JSON, without building a tree of a large response.
 //!
-//! The mapping is protobuf's, with etcd's options: fields have their `.proto` names, 64-bit
-//! integers are strings, bytes are base64, and enums are names. The writer relies on two
-//! properties of our encoder: it omits default values, and it writes the elements of a repeated
-//! field consecutively. A test compares the output with prost-reflect.
+//! Fields have their `.proto` names, and bytes are base64. The rest depends on the [`Style`]. The
+//! writer relies on two properties of our encoder: it omits default values, and it writes the
+//! elements of a repeated field consecutively. A test compares the output with prost-reflect.
 
 use std::io::Write as _;
 
@@ -14,6 +13,17 @@ use bytes::Buf as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
+use crate::logging::escape_controls;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Style {
+    /// Protobuf's own mapping: 64-bit integers are strings, and enums are names.
+    Gateway,
+    /// That of `etcdctl -w json`, which prints Go's structs: both are numbers. Strings are safe to
+    /// show on a terminal.
+    Etcdctl,
+}
+
 /// Appends a message to `text`.
 ///
 /// # Errors
@@ -21,8 +31,14 @@ use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 pub(crate) fn write(
     descriptor: &MessageDescriptor,
     mut message: &[u8],
+    style: Style,
     text: &mut Vec<u8>,
 ) -> Result<(), BoxError> {
+    // Go has a field for the `oneof` itself.
+    let is_wrapped = style == Style::Etcdctl && descriptor.name() == "ResponseOp";
+    if is_wrapped {
+        text.extend_from_slice(b"{\"Response\":");
+    }
     text.push(b'{');
     // The repeated field whose JSON array has not been closed yet.
     let mut list = None;
@@ -50,12 +66,15 @@ pub(crate) fn write(
                 list = Some(number);
             }
         }
-        write_value(&field, wire_type, &mut message, text)?;
+        write_value(&field, wire_type, &mut message, style, text)?;
     }
     if list.is_some() {
         text.push(b']');
     }
     text.push(b'}');
+    if is_wrapped {
+        text.push(b'}');
+    }
     Ok(())
 }
 
@@ -63,27 +82,36 @@ fn write_value(
     field: &FieldDescriptor,
     wire_type: WireType,
     message: &mut &[u8],
+    style: Style,
     text: &mut Vec<u8>,
 ) -> Result<(), BoxError> {
     // Depending on the field's type, the varint is the value itself or the value's length.
     let number = decode_varint(message)?;
     let invalid = || BoxError::from(format!("the value of {} is invalid", field.full_name()));
     let mut content = || message.split_off(..number as usize).ok_or_else(invalid);
+    let is_gateway = style == Style::Gateway;
+    let quote = if is_gateway { "\"" } else { "" };
     match field.kind() {
         kind if kind.wire_type() != wire_type => return Err(invalid()),
-        Kind::Int64 => write!(text, "\"{}\"", number.cast_signed())?,
-        Kind::Uint64 => write!(text, "\"{number}\"")?,
+        Kind::Int64 => write!(text, "{quote}{}{quote}", number.cast_signed())?,
+        Kind::Uint64 => write!(text, "{quote}{number}{quote}")?,
         // Truncated to 32 bits, as in every decoder.
         Kind::Int32 => write!(text, "{}", number as i32)?,
         Kind::Uint32 => write!(text, "{}", number as u32)?,
         Kind::Bool => write!(text, "{}", number != 0)?,
         Kind::Enum(names) => match names.get_value(number as i32) {
-            Some(value) => write!(text, "\"{}\"", value.name())?,
-            None => write!(text, "{}", number as i32)?,
+            Some(value) if is_gateway => write!(text, "\"{}\"", value.name())?,
+            _ => write!(text, "{}", number as i32)?,
         },
-        Kind::Message(descriptor) => write(&descriptor, content()?, text)?,
+        Kind::Message(descriptor) => write(&descriptor, content()?, style, text)?,
         Kind::Bytes => append_base64(text, content()?),
-        Kind::String => serde_json::to_writer(text, &String::from_utf8_lossy(content()?))?,
+        Kind::String => {
+            let string = serde_json::to_string(&String::from_utf8_lossy(content()?))?;
+            match style {
+                Style::Gateway => write!(text, "{string}")?,
+                Style::Etcdctl => write!(text, "{}", escape_controls(&string))?,
+            }
+        }
         _ => return Err(invalid()),
     }
     Ok(())
@@ -150,7 +178,7 @@ mod tests {
             assert_eq!(read.encode_to_vec(), request.encode_to_vec(), "{path}");
 
             let (response, mut text) = (random_message(output, rng, 0), Vec::new());
-            write(output, &response.encode_to_vec(), &mut text).unwrap();
+            write(output, &response.encode_to_vec(), Style::Gateway, &mut text).unwrap();
             let written: serde_json::Value = serde_json::from_slice(&text).unwrap();
             let expected = response.serialize_with_options(serde_json::value::Serializer, &options);
             assert_eq!(written, expected.unwrap(), "{path}");
@@ -163,12 +191,12 @@ mod tests {
         let truncated: [&[u8]; 3] = [&[0x0a], &[0x0a, 5, 1], &[0x12, 1]];
         let wrong_wire_type: [&[u8]; 3] = [&[0x08, 1], &[0x1a, 0], &[0x07]];
         for bytes in [truncated, wrong_wire_type].concat() {
-            let outcome = write(descriptor, bytes, &mut Vec::new());
+            let outcome = write(descriptor, bytes, Style::Gateway, &mut Vec::new());
             assert!(outcome.is_err(), "{bytes:?}");
         }
         let mut text = Vec::new();
         // An unknown field.
-        write(descriptor, &[0xa8, 0x06, 1], &mut text).unwrap();
+        write(descriptor, &[0xa8, 0x06, 1], Style::Gateway, &mut text).unwrap();
         assert_eq!(text, b"{}");
     }
 }

@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal as _};
 use clap::Args;
 use prost::Name;
 
-use crate::cli::client::go_json::go_json;
+use crate::cli::client::go_json::append_go_json;
 use crate::cli::failure::Failure;
 use crate::cli::print::{printable, printable_value};
 use crate::cli::write_stdout;
@@ -46,7 +46,8 @@ impl Printout {
     }
 
     pub(super) fn json(&mut self, response: &impl Name) {
-        self.line(go_json(response));
+        append_go_json(response, &mut self.bytes);
+        self.bytes.push(b'\n');
     }
 
     pub(super) fn pairs<'a>(&mut self, pairs: impl IntoIterator<Item = &'a KeyValue>) {

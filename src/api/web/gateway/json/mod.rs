@@ -306,13 +306,19 @@ fn shown(token: Token<'_>) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::super::methods;
-    use super::super::writer::write;
+    use super::super::writer::{Style, write};
     use super::*;
 
     /// Parses `text` as a request to `path`, and converts the result back to JSON.
     fn request(path: &str, text: &str) -> String {
         let (input, mut written) = (&methods::find(path).unwrap().input, Vec::new());
-        write(input, &encode(path, text).unwrap(), &mut written).unwrap();
+        write(
+            input,
+            &encode(path, text).unwrap(),
+            Style::Gateway,
+            &mut written,
+        )
+        .unwrap();
         String::from_utf8(written).unwrap()
     }
 
