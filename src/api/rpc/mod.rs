@@ -306,6 +306,7 @@ impl Handles {
                 consensus: self.consensus.clone(),
                 lessor: self.lessor.clone(),
                 engine: self.engine.clone(),
+                published: self.published.clone(),
                 peers: self.peers.clone(),
                 request_timeout: self.consensus.request_timeout(),
                 key_permits: Arc::new(Semaphore::new(max_tasks)),

@@ -14,13 +14,14 @@
 //! every key to rebuild its attachments (LEA-10).
 
 use std::collections::{BTreeSet, HashMap};
+use std::ops::Bound::{Included, Unbounded};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::sizes::LeaseSizes;
+use super::attachments::Attachments;
 use crate::state::storage::{Bounds, Column, Engine, Lookup, MetaRows, StorageError, keys};
 
 /// The longest TTL that can be granted, about 285 years (LEA-2).
@@ -96,14 +97,14 @@ pub struct LeaseTime {
 pub(crate) struct LeaseTable {
     leases: HashMap<i64, StoredLease>,
     key_count: usize,
-    sizes: Arc<LeaseSizes>,
+    /// Has the same ids as `leases`.
+    attachments: Arc<Attachments>,
 }
 
 #[derive(Debug, Default)]
 struct StoredLease {
     ttl_seconds: i64,
     checkpoint: Option<Checkpoint>,
-    keys: BTreeSet<Bytes>,
 }
 
 impl LeaseTable {
@@ -113,16 +114,17 @@ impl LeaseTable {
     /// Reports a malformed row as corruption.
     pub(crate) fn open(state: &impl Lookup) -> Result<LeaseTable, StorageError> {
         let mut table = LeaseTable::open_without_keys(state)?;
+        for &id in table.leases.keys() {
+            table.attachments.add_lease(id);
+        }
         for (row, _) in state.scan_prefix(Column::Meta, ATTACH_PREFIX)? {
             let (id, key) = split_row(&row, ATTACH_PREFIX)?;
-            let lease = table
-                .leases
-                .get_mut(&id)
-                .ok_or_else(|| corrupt(&row, "the lease does not exist"))?;
-            lease.keys.insert(Bytes::copy_from_slice(key));
+            let key = Bytes::copy_from_slice(key);
+            let inserted = table.attachments.change(id, |keys| keys.insert(key));
+            inserted.ok_or_else(|| corrupt(&row, "the lease does not exist"))?;
             table.key_count += 1;
-            table.sizes.update(id, lease.keys.len());
         }
+        table.attachments.mark_committed();
         Ok(table)
     }
 
@@ -162,6 +164,7 @@ impl LeaseTable {
         };
         rows.put_meta(&lease_row(id), &lease.encode());
         self.leases.insert(id, lease);
+        self.attachments.add_lease(id);
         Ok(())
     }
 
@@ -198,13 +201,13 @@ impl LeaseTable {
     /// Removes a lease and returns its keys, which the caller must delete. Returns `None` if the
     /// lease does not exist.
     pub(crate) fn revoke(&mut self, rows: &mut impl MetaRows, id: i64) -> Option<BTreeSet<Bytes>> {
-        let lease = self.leases.remove(&id)?;
-        self.key_count -= lease.keys.len();
-        self.sizes.update(id, 0);
+        let attached_keys = self.attachments.remove_lease(id)?;
+        self.leases.remove(&id);
+        self.key_count -= attached_keys.len();
         rows.delete_meta(&lease_row(id));
-        let key_bytes: usize = lease.keys.iter().map(Bytes::len).sum();
-        if lease.keys.len() < MANY_KEYS && key_bytes < MANY_KEY_BYTES {
-            for key in &lease.keys {
+        let key_bytes: usize = attached_keys.iter().map(Bytes::len).sum();
+        if attached_keys.len() < MANY_KEYS && key_bytes < MANY_KEY_BYTES {
+            for key in &attached_keys {
                 rows.delete_meta(&attach_row(id, key));
             }
         } else {
@@ -212,17 +215,12 @@ impl LeaseTable {
             let end = keys::prefix_end(&attached).expect("it begins with letters");
             rows.delete_meta_range(&attached, &end);
         }
-        Some(lease.keys)
+        Some(attached_keys)
     }
 
     /// Whether the lease exists. False for 0, which means "no lease".
     pub(crate) fn contains(&self, id: i64) -> bool {
         self.leases.contains_key(&id)
-    }
-
-    /// The keys attached to a lease, or `None` if it does not exist.
-    pub(crate) fn keys(&self, id: i64) -> Option<&BTreeSet<Bytes>> {
-        self.leases.get(&id).map(|lease| &lease.keys)
     }
 
     /// Moves a key from `old_lease` to `new_lease` after a put. 0 means no lease.
@@ -241,13 +239,12 @@ impl LeaseTable {
         }
         self.detach(rows, &key, old_lease);
         if new_lease != 0 {
-            let lease = self.leases.get_mut(&new_lease);
-            let lease = lease.expect("a put is refused when its lease does not exist");
             rows.put_meta(&attach_row(new_lease, &key), b"");
             // Copy the key: it may be a slice that would keep a whole log entry in memory.
-            if lease.keys.insert(Bytes::copy_from_slice(&key)) {
+            let key = Bytes::copy_from_slice(&key);
+            let is_new = self.attachments.change(new_lease, |keys| keys.insert(key));
+            if is_new.expect("a put is refused when its lease does not exist") {
                 self.key_count += 1;
-                self.sizes.update(new_lease, lease.keys.len());
             }
         }
     }
@@ -255,11 +252,10 @@ impl LeaseTable {
     /// Detaches a key from its lease, if it is attached. During a revocation this does nothing,
     /// because the lease is removed before its keys are deleted.
     pub(crate) fn detach(&mut self, rows: &mut impl MetaRows, key: &[u8], old_lease: i64) {
-        if let Some(lease) = self.leases.get_mut(&old_lease)
-            && lease.keys.remove(key)
+        if old_lease != 0
+            && self.attachments.change(old_lease, |keys| keys.remove(key)) == Some(true)
         {
             self.key_count -= 1;
-            self.sizes.update(old_lease, lease.keys.len());
             rows.delete_meta(&attach_row(old_lease, key));
         }
     }
@@ -269,8 +265,8 @@ impl LeaseTable {
         self.key_count
     }
 
-    pub(crate) fn sizes(&self) -> &Arc<LeaseSizes> {
-        &self.sizes
+    pub(crate) fn attachments(&self) -> &Arc<Attachments> {
+        &self.attachments
     }
 
     /// All leases, in arbitrary order.
@@ -308,7 +304,6 @@ impl StoredLease {
         Some(StoredLease {
             ttl_seconds: i64::from_be_bytes(*ttl),
             checkpoint,
-            keys: BTreeSet::new(),
         })
     }
 }
@@ -318,8 +313,20 @@ pub(crate) fn is_stored(engine: &Engine, id: i64) -> Result<bool, StorageError> 
     Ok(engine.get(Column::Meta, &lease_row(id))?.is_some())
 }
 
-/// Reads a lease's keys from the committed state, sorted. Any thread may call this. The result is
-/// empty if the lease does not exist.
+/// A lease's keys in the committed state, sorted. Any thread may call this. The result is empty if
+/// the lease does not exist.
+pub(crate) fn committed_keys(
+    engine: &Engine,
+    attachments: &Attachments,
+    id: i64,
+) -> Result<Vec<Bytes>, StorageError> {
+    match attachments.list(id) {
+        Some(keys) => Ok(keys),
+        None => attached_keys(engine, id),
+    }
+}
+
+/// Like [`committed_keys`], but always reads the rows.
 pub(crate) fn attached_keys(engine: &Engine, id: i64) -> Result<Vec<Bytes>, StorageError> {
     let mut bytes = Vec::new();
     let mut places = Vec::new();
@@ -333,12 +340,18 @@ pub(crate) fn attached_keys(engine: &Engine, id: i64) -> Result<Vec<Bytes>, Stor
     Ok(places.into_iter().map(|key| bytes.slice(key)).collect())
 }
 
-/// The first of the [`attached_keys`] at or after `from`.
-pub(crate) fn next_attached_key(
+/// The first of the [`committed_keys`] at or after `from`.
+pub(crate) fn next_committed_key(
     engine: &Engine,
+    attachments: &Attachments,
     id: i64,
     from: &[u8],
 ) -> Result<Option<Vec<u8>>, StorageError> {
+    if let Some(keys) = attachments.read().committed(id) {
+        let next = keys.range::<[u8], _>((Included(from), Unbounded)).next();
+        return Ok(next.map(|key| key.to_vec()));
+    }
+
     let prefix = attach_row(id, b"");
     let end = keys::prefix_end(&prefix).expect("it begins with letters");
     let generation = engine.generation();
@@ -501,16 +514,20 @@ mod tests {
         assert_eq!(times.collect::<Vec<_>>(), [(-5, 90, 40), (1, 60, 0)]);
         let listed = LeaseTable::open_without_keys(&*engine).unwrap();
         assert_eq!(listed.leases().count(), 2);
-        assert_eq!(listed.keys(-5), Some(&BTreeSet::new()));
+        assert_eq!(listed.key_count(), 0);
         let expected = [
             Bytes::from("\u{0}/\u{ff}"),
             Bytes::from("a"),
             Bytes::from("b"),
         ];
         assert_eq!(attached_keys(&engine, -5).unwrap(), expected);
-        let next = |id, from| next_attached_key(&engine, id, from).unwrap();
-        assert_eq!(next(-5, b"a"), Some(b"a".to_vec()));
-        assert_eq!((next(-5, b"c"), next(1, b"a")), (None, None));
+        // Without attachments in memory, the rows are read.
+        for attachments in [&**reopened.attachments(), &Attachments::default()] {
+            assert_eq!(committed_keys(&engine, attachments, -5).unwrap(), expected);
+            let next = |id, from| next_committed_key(&engine, attachments, id, from).unwrap();
+            assert_eq!(next(-5, b"a"), Some(b"a".to_vec()));
+            assert_eq!((next(-5, b"c"), next(1, b"a")), (None, None));
+        }
         assert_eq!(attached_keys(&engine, 1).unwrap(), Vec::<Bytes>::new());
         reopened.revoke(&mut rows, 1).unwrap();
         let keys = reopened.revoke(&mut rows, -5).unwrap();

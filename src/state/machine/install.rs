@@ -113,6 +113,7 @@ impl Machine {
         self.writer.switch(next)?;
 
         self.leases = leases;
+        self.published.set_leases(&self.leases);
         self.replace_auth(auth);
         self.alarms = alarms;
         self.members = members;
@@ -137,6 +138,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::state::lease::table::committed_keys;
     use crate::state::storage::Settings;
 
     fn open(dir: &Path) -> Machine {
@@ -166,6 +168,25 @@ mod tests {
         receiver.skip(10, 1);
         receiver.commit().unwrap();
         assert_eq!(is_just_installed(&receiver.engine), Ok(false));
+    }
+
+    #[test]
+    fn readers_get_the_keys_of_leases_from_the_installed_state_at_once() {
+        let root = tempfile::tempdir().unwrap();
+        let [theirs, copy, ours] = ["theirs", "copy", "ours"].map(|dir| root.path().join(dir));
+        let mut sender = open(&theirs);
+        let mut receiver = open(&ours);
+        for (machine, key, index) in [(&mut sender, "new", 9), (&mut receiver, "old", 3)] {
+            machine.leases.grant(&mut machine.writer, 7, 60).unwrap();
+            machine.leases.attach(&mut machine.writer, key.into(), 7, 0);
+            machine.skip(index, 1);
+            machine.commit().unwrap();
+        }
+        sender.engine.checkpoint(&copy).unwrap();
+
+        receiver.install_snapshot(&copy, (9, 1).into()).unwrap();
+        let keys = committed_keys(&receiver.engine, &receiver.published.attachments(), 7);
+        assert_eq!(keys.unwrap(), ["new"]);
     }
 
     #[test]

@@ -366,6 +366,7 @@ impl Machine {
     fn commit_staged(&mut self) -> Result<(), StorageError> {
         let LogId { index, term } = self.applied;
         let events = self.writer.commit(index, term)?;
+        self.leases.attachments().mark_committed();
         self.effects.events.extend(events);
         if let Some(reply_view) = self.reply_view.take() {
             let view = self.store.view_with_history().map_err(storage_error)?;

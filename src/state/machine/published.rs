@@ -1,7 +1,7 @@
-//! The parts of the machine's state that other threads can read: alarms, members, versions and
-//! permissions.
+//! The parts of the machine's state that other threads can read: alarms, members, versions,
+//! permissions and the keys of leases.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -12,10 +12,10 @@ use super::members::history_id::HistoryId;
 use super::version::{Version, Versions, is_known_to_etcd, known_since};
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use crate::state::auth::Permissions;
-use crate::state::lease::sizes::LeaseSizes;
+use crate::state::lease::attachments::Attachments;
 use crate::state::lease::table::LeaseTable;
 
-/// The apply thread replaces each field atomically. Readers need no lock.
+/// The apply thread replaces each field atomically. Readers need no lock, except inside `attachments`.
 #[derive(Debug, Default)]
 pub struct Published {
     alarms: ArcSwap<Vec<AlarmMember>>,
@@ -28,7 +28,7 @@ pub struct Published {
     etcd_auths: ArcSwap<EtcdAuths>,
     history_id: AtomicU64,
     leased_keys: AtomicU64,
-    lease_sizes: ArcSwap<LeaseSizes>,
+    attachments: ArcSwap<Attachments>,
 }
 
 /// What the entries of one etcd member have shown; see `etcd_auth.rs`.
@@ -64,17 +64,23 @@ impl Published {
         self.leased_keys.load(Ordering::Relaxed)
     }
 
-    /// About how many keys a lease has.
+    /// How many keys a lease has, including staged changes.
     pub(crate) fn keys_of_lease(&self, id: i64) -> usize {
-        self.lease_sizes.load().keys(id)
+        let attachments = self.attachments.load();
+        attachments.read().keys(id).map_or(0, BTreeSet::len)
+    }
+
+    /// An installed snapshot replaces the result, so use it for one call only.
+    pub(crate) fn attachments(&self) -> Arc<Attachments> {
+        self.attachments.load_full()
     }
 
     pub(super) fn set_leases(&self, leases: &LeaseTable) {
         self.leased_keys
             .store(leases.key_count() as u64, Ordering::Relaxed);
         // Only a start or an installed snapshot brings another table.
-        if !Arc::ptr_eq(&self.lease_sizes.load(), leases.sizes()) {
-            self.lease_sizes.store(Arc::clone(leases.sizes()));
+        if !Arc::ptr_eq(&self.attachments.load(), leases.attachments()) {
+            self.attachments.store(Arc::clone(leases.attachments()));
         }
     }
 

@@ -26,11 +26,12 @@ impl Machine {
         }
         let signed = header.filter(|header| header.auth_revision != 0);
         let user = signed.map(|header| header.name(&header.username));
+        let attached = self.leases.attachments().read();
         let check = EntryCheck {
             permissions,
             user: user.as_deref(),
             auth_revision: signed.map_or(0, |header| header.auth_revision),
-            leases: &|id| self.leases.keys(id),
+            leases: &|id| attached.keys(id),
             etcd_trees: self.etcd_trees(header),
         };
         Ok(match body {

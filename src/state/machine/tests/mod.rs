@@ -28,6 +28,7 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::mvccpb::KeyValue;
 use crate::proto::space::{Quota, QuotaRemoveRequest};
+use crate::state::lease::table::{committed_keys, next_committed_key};
 use crate::state::mvcc::QuotaError;
 use crate::state::storage::{Settings, rows_touched};
 
@@ -90,6 +91,23 @@ impl Fixture {
 
     fn count(&self, key: &'static str) -> i64 {
         self.store.range(&get(key)).unwrap().count
+    }
+
+    /// Expects that other threads see these keys, in a list and one by one.
+    #[track_caller]
+    fn assert_lease_keys(&self, id: i64, expected: &[&str]) {
+        let attachments = self.machine.published.attachments();
+        let listed = committed_keys(&self.engine, &attachments, id).unwrap();
+        assert_eq!(listed, expected);
+
+        let mut from = Vec::new();
+        for key in expected {
+            let next = next_committed_key(&self.engine, &attachments, id, &from);
+            assert_eq!(next, Ok(Some(key.as_bytes().to_vec())));
+            from = format!("{key}\0").into_bytes();
+        }
+        let next = next_committed_key(&self.engine, &attachments, id, &from);
+        assert_eq!(next, Ok(None));
     }
 }
 
@@ -244,8 +262,48 @@ fn a_lease_with_many_keys_can_be_revoked_and_granted_again_at_once() {
     fixture.stage(grant).unwrap();
     fixture.run(leased("b", 7)).unwrap();
     let fixture = fixture.reopen();
-    let attached = fixture.machine.leases.keys(7).unwrap();
-    assert_eq!(attached.iter().collect::<Vec<_>>(), ["b"]);
+    let attached = fixture.machine.leases.attachments().read();
+    assert_eq!(Vec::from_iter(attached.keys(7).unwrap()), ["b"]);
+}
+
+#[test]
+fn the_keys_of_a_lease_are_read_without_those_that_it_has_lost() {
+    let mut fixture = Fixture::new();
+    fixture.run(LeaseGrantRequest { id: 7, ttl: 60 }).unwrap();
+    for key in ["a", "b", "c", "d", "e"] {
+        fixture.run(leased(key, 7)).unwrap();
+    }
+    fixture.run(delete("a")).unwrap();
+    fixture.run(put("d", "")).unwrap();
+    // A staged change of another lease does not matter.
+    fixture.stage(LeaseGrantRequest { id: 8, ttl: 60 }).unwrap();
+    fixture.stage(leased("f", 8)).unwrap();
+
+    let read = || fixture.assert_lease_keys(7, &["b", "c", "e"]);
+    assert_eq!(rows_touched(read), 0);
+}
+
+#[test]
+fn other_threads_see_the_keys_of_a_lease_change_only_at_a_commit() {
+    let mut fixture = Fixture::new();
+    let grant = LeaseGrantRequest { id: 7, ttl: 60 };
+    fixture.run(grant).unwrap();
+    fixture.run(leased("a", 7)).unwrap();
+
+    fixture.stage(leased("b", 7)).unwrap();
+    fixture.assert_lease_keys(7, &["a"]);
+    fixture.machine.commit().unwrap();
+
+    fixture.stage(delete("a")).unwrap();
+    fixture.assert_lease_keys(7, &["a", "b"]);
+    fixture.machine.commit().unwrap();
+
+    fixture.stage(LeaseRevokeRequest { id: 7 }).unwrap();
+    fixture.assert_lease_keys(7, &["b"]);
+    fixture.stage(grant).unwrap();
+    fixture.assert_lease_keys(7, &["b"]);
+    fixture.machine.commit().unwrap();
+    fixture.assert_lease_keys(7, &[]);
 }
 
 #[test]

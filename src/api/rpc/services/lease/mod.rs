@@ -184,9 +184,10 @@ impl LeaseService {
         if principal.is_unrestricted() {
             return Ok(None);
         }
-        let (engine, ids) = (self.engine.clone(), ids.to_vec());
+        let times = self.times.clone();
+        let ids = ids.to_vec();
         run_blocking(move || {
-            let check = |id| check_keys(&engine, &principal, Access::Write, &[id]).err();
+            let check = |id| check_keys(&times, &principal, Access::Write, &[id]).err();
             let mut ids = ids.into_iter().enumerate();
             Ok(ids.find_map(|(position, id)| Some((position, check(id)?))))
         })
@@ -236,7 +237,7 @@ impl LeaseService {
         let mut ids = self.lessor.list();
         ids.retain(|id| !revoked.contains(id));
         if !principal.is_unrestricted() {
-            check_keys(&self.engine, principal, Access::Read, &ids)?;
+            check_keys(&self.times, principal, Access::Read, &ids)?;
         }
         Ok(ListResponse::new(LeaseLeasesResponse {
             header: self.header.current(),
@@ -250,9 +251,8 @@ impl LeaseService {
         if principal.is_unrestricted() {
             return Ok(principal);
         }
-        let engine = self.engine.clone();
-        let check =
-            move || check_keys(&engine, &principal, Access::Read, &[id]).map(|()| principal);
+        let times = self.times.clone();
+        let check = move || check_keys(&times, &principal, Access::Read, &[id]).map(|()| principal);
         run_blocking(check).await
     }
 
@@ -286,14 +286,17 @@ impl Renewed {
 
 /// Requires access to every key attached to these leases (AUT-41, AUT-42).
 fn check_keys(
-    engine: &Engine,
+    times: &LeaseTimes,
     principal: &Principal,
     access: Access,
     leases: &[i64],
 ) -> Result<()> {
+    let attachments = times.published.attachments();
     for &id in leases {
-        let seek =
-            |from: &[u8]| table::next_attached_key(engine, id, from).map_err(log_storage_error);
+        let seek = |from: &[u8]| {
+            let next = table::next_committed_key(&times.engine, &attachments, id, from);
+            next.map_err(log_storage_error)
+        };
         principal.check(|check| check.key_set(access, seek))?;
     }
     Ok(principal.confirm_unchanged()?)

@@ -17,6 +17,7 @@ use crate::cluster::peers::Peers;
 use crate::proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use crate::state::lease::lessor::Standing;
 use crate::state::lease::{Lessor, table};
+use crate::state::machine::Published;
 use crate::state::storage::Engine;
 
 const RETRY: Duration = Duration::from_millis(50);
@@ -29,6 +30,7 @@ pub(crate) struct LeaseTimes {
     pub(crate) consensus: Consensus,
     pub(crate) lessor: Arc<Lessor>,
     pub(crate) engine: Arc<Engine>,
+    pub(crate) published: Arc<Published>,
     pub(crate) peers: Peers,
     pub(crate) request_timeout: Duration,
     /// Limits how many calls read all keys of a lease at the same time.
@@ -143,7 +145,11 @@ impl LeaseTimes {
             response.granted_ttl = remaining.granted_ttl_seconds;
             if keys {
                 let engine = self.engine.clone();
-                let read = move || table::attached_keys(&engine, id).map_err(log_storage_error);
+                let published = self.published.clone();
+                let read = move || {
+                    let keys = table::committed_keys(&engine, &published.attachments(), id);
+                    keys.map_err(log_storage_error)
+                };
                 response.keys = run_with_permit(&self.key_permits, read).await?;
             }
         }
