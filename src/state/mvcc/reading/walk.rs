@@ -7,12 +7,15 @@
 //! If the suggested row is another key's, each further step also tries the next row of that revision. So
 //! a wrong suggestion at most doubles the look-ups.
 //!
+//! For a deletion by a sweep, the search can only guess the row. If the guess is wrong, a second search
+//! skips the sweeps. It finds the key's first other overwrite or deletion, and the walk continues there.
+//!
 //! Most keys have changed only once, and their first step is cheaper than a search. So a walk searches
 //! after its first step, but at once if the read's last changed key has changed several times.
 
 use crate::state::mvcc::ReadError;
 use crate::state::mvcc::indexes::history_sizes::HistorySizes;
-use crate::state::mvcc::indexes::history_sizes::search::ChangeSearch;
+use crate::state::mvcc::indexes::history_sizes::search::{ChangeSearch, Suggestion, Sweeps};
 use crate::state::mvcc::range::KeyRange;
 use crate::state::mvcc::revision::Revision;
 use crate::state::mvcc::rows::log_row::{LogRow, Predecessor};
@@ -105,18 +108,27 @@ impl<'a> Walk<'a> {
         let searching_step = if self.searches_at_once { 0 } else { 1 };
         let mut next = last;
         let mut suggested = None;
+        let mut is_guess = false;
+        let mut after_sweeps = None;
         for step in 0_u64.. {
             if step == searching_step {
-                let first = self.search(key, last)?;
-                self.searches_at_once = first < last;
-                suggested = Some(first);
+                let first = self.search(key, last, Sweeps::Guess)?;
+                self.searches_at_once = first.at < last;
+                suggested = Some(first.at);
+                is_guess = first.is_guess && first.at < next;
             }
             if step == MAX_STEPS_IN_PLACE {
                 check_may_wait("a key's history is long")?;
             }
 
-            suggested.take_if(|suggested| *suggested >= next);
-            let (at, value) = match self.try_suggested(key, &mut suggested)? {
+            let mut change = self.try_suggested(key, &mut suggested, next)?;
+            if std::mem::take(&mut is_guess) && change.is_none() {
+                after_sweeps = Some(self.search(key, next, Sweeps::Skip)?.at);
+            }
+            if change.is_none() {
+                change = self.try_suggested(key, &mut after_sweeps, next)?;
+            }
+            let (at, value) = match change {
                 Some(change) => change,
                 None => self.read(next)?,
             };
@@ -164,20 +176,27 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn search(&mut self, key: &[u8], last: Revision) -> Result<Revision, StorageError> {
+    fn search(
+        &mut self,
+        key: &[u8],
+        known: Revision,
+        sweeps: Sweeps,
+    ) -> Result<Suggestion, StorageError> {
         let columns = self.snapshot.columns();
         let begin = || ChangeSearch::new(self.history, columns, self.target, self.range);
         let search = self.search.get_or_insert_with(begin);
-        search.first_change(key, last)
+        search.first_change(key, known, sweeps)
     }
 
-    /// Returns the suggested change if it is the key's. Otherwise suggests the revision's next change.
+    /// Returns the suggested change if it is the key's, and before `next`. If it is another key's,
+    /// suggests the revision's next change.
     fn try_suggested(
         &self,
         key: &[u8],
         suggested: &mut Option<Revision>,
+        next: Revision,
     ) -> Result<Option<LoggedChange<'a>>, StorageError> {
-        let Some(at) = suggested.take() else {
+        let Some(at) = suggested.take().filter(|at| *at < next) else {
             return Ok(None);
         };
         let Some(row) = self.snapshot.get(Column::Log, &at.to_bytes())? else {

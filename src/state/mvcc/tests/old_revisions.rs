@@ -3,7 +3,7 @@
 use prost::Message as _;
 
 use super::costs::{assert_touches_at_most, fill, fixture};
-use super::{Fixture, get, list, put};
+use super::{Fixture, delete, get, list, put};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::etcdserverpb::range_request::SortOrder;
 use crate::proto::mvccpb::KeyValue;
@@ -223,6 +223,30 @@ fn a_key_that_large_deletions_remove_again_and_again() {
         ..get("a/0009")
     };
     assert_touches_at_most(30, || assert_eq!(versions(&fixture, &last_key), [1]));
+}
+
+/// The index assumes that a sweep deletes in key order, so it suggests wrong rows here.
+#[test]
+fn keys_that_became_hot_after_a_large_deletion_of_descending_ranges() {
+    for hot_key in ["a/0000", "b/0003", "b/0004"] {
+        let mut fixture = fixture();
+        fill(&mut fixture, "a", 2, 1);
+        fill(&mut fixture, "b", 5, 1);
+        let request = RangeRequest {
+            revision: fixture.store.revision(),
+            ..get(hot_key)
+        };
+        fixture.command(|staged| {
+            delete(staged, "b/", "b0");
+            delete(staged, "a/", "a0");
+        });
+        for _ in 0..500 {
+            fixture.put(hot_key, "");
+        }
+        settle(&mut fixture);
+
+        assert_touches_at_most(80, || assert_eq!(versions(&fixture, &request), [1]));
+    }
 }
 
 #[test]

@@ -21,6 +21,21 @@ use crate::state::storage::{Columns, Rows, StorageError};
 /// One read keeps the versions of this many segments, which take about 3 MB.
 const MAX_KEPT_VERSIONS: usize = if cfg!(test) { 2 } else { 16 };
 
+/// A change that is probably the key's.
+#[derive(Clone, Copy)]
+pub(crate) struct Suggestion {
+    pub(crate) at: Revision,
+    /// True for a deletion by a sweep. It is right only if the sweep has deleted in key order.
+    pub(crate) is_guess: bool,
+}
+
+/// How a search treats the deletions by sweeps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sweeps {
+    Guess,
+    Skip,
+}
+
 /// The searches of one read. They are cheapest if their keys ascend.
 pub(crate) struct ChangeSearch<'a> {
     history: &'a HistorySizes,
@@ -68,14 +83,21 @@ impl<'a> ChangeSearch<'a> {
         &mut self,
         key: &[u8],
         known: Revision,
-    ) -> Result<Revision, StorageError> {
+        sweeps: Sweeps,
+    ) -> Result<Suggestion, StorageError> {
         if key < &self.last_key[..] {
             self.cursors.clear();
         }
         key.clone_into(&mut self.last_key);
 
-        let first = self.search_segments(&self.history.segments, key, known)?;
-        Ok(self.search_tail(key, first))
+        let known = Suggestion {
+            at: known,
+            is_guess: false,
+        };
+        let first = self.search_segments(&self.history.segments, key, known, sweeps)?;
+        let at = self.search_tail(key, first.at);
+        let is_guess = first.is_guess && at == first.at;
+        Ok(Suggestion { at, is_guess })
     }
 
     /// The segments are not quite in order, because that of a sweep can precede earlier changes.
@@ -83,11 +105,12 @@ impl<'a> ChangeSearch<'a> {
         &mut self,
         segments: &[HistorySegment],
         key: &[u8],
-        mut first: Revision,
-    ) -> Result<Revision, StorageError> {
+        mut first: Suggestion,
+        sweeps: Sweeps,
+    ) -> Result<Suggestion, StorageError> {
         for segment in segments {
-            if segment.last_revision > self.target.main && segment.first_revision <= first.main {
-                first = self.search_segment(segment, key, first)?;
+            if segment.last_revision > self.target.main && segment.first_revision <= first.at.main {
+                first = self.search_segment(segment, key, first, sweeps)?;
             }
         }
         Ok(first)
@@ -97,8 +120,9 @@ impl<'a> ChangeSearch<'a> {
         &mut self,
         segment: &HistorySegment,
         key: &[u8],
-        known: Revision,
-    ) -> Result<Revision, StorageError> {
+        known: Suggestion,
+        sweeps: Sweeps,
+    ) -> Result<Suggestion, StorageError> {
         let id = segment.id();
         let cursor = self.cursors.entry((id, segment.level())).or_default();
         let positions = cursor.find(key, segment, &mut self.pages)?;
@@ -111,7 +135,7 @@ impl<'a> ChangeSearch<'a> {
             return Ok(known);
         };
         if segment.level() > 0 {
-            return self.search_segments(segment.parts(), key, known);
+            return self.search_segments(segment.parts(), key, known, sweeps);
         }
 
         if !self.versions.contains_key(&id) {
@@ -121,8 +145,15 @@ impl<'a> ChangeSearch<'a> {
             let versions = SegmentVersions::read(self.columns, segment)?;
             self.versions.insert(id, versions);
         }
-        let first = self.versions[&id].first_after(self.target.main, positions);
-        Ok(first.map_or(known, |first| first.min(known)))
+        let versions = &self.versions[&id];
+        let is_guess = versions.is_of_sweep();
+        if is_guess && sweeps == Sweeps::Skip {
+            return Ok(known);
+        }
+        match versions.first_after(self.target.main, positions) {
+            Some(at) if at < known.at => Ok(Suggestion { at, is_guess }),
+            _ => Ok(known),
+        }
     }
 
     /// Continues one scan for all keys of the read.

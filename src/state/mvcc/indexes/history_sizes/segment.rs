@@ -127,6 +127,11 @@ impl<'a> SegmentVersions<'a> {
         })
     }
 
+    /// Whether [`SegmentVersions::first_after`] can only guess the sub-revision.
+    pub(super) fn is_of_sweep(&self) -> bool {
+        self.row.is_none()
+    }
+
     /// Among the versions at `positions`, a change of the first main revision after `target`.
     pub(super) fn first_after(&self, target: i64, positions: Range<usize>) -> Option<Revision> {
         let Some(row) = &self.row else {
