@@ -139,6 +139,7 @@ mod tests {
 
     use super::*;
     use crate::state::lease::table::committed_keys;
+    use crate::state::mvcc::Reads as _;
     use crate::state::storage::Settings;
 
     fn open(dir: &Path) -> Machine {
@@ -187,6 +188,25 @@ mod tests {
         receiver.install_snapshot(&copy, (9, 1).into()).unwrap();
         let keys = committed_keys(&receiver.engine, &receiver.published.attachments(), 7);
         assert_eq!(keys.unwrap(), ["new"]);
+    }
+
+    #[test]
+    fn each_view_has_the_revision_of_its_own_state() {
+        let root = tempfile::tempdir().unwrap();
+        let [theirs, copy, ours] = ["theirs", "copy", "ours"].map(|dir| root.path().join(dir));
+        let mut sender = open(&theirs);
+        let mut staged = sender.writer.begin();
+        staged.put("key".into(), "".into(), 0).unwrap();
+        staged.finish();
+        sender.skip(9, 1);
+        sender.commit().unwrap();
+        sender.engine.checkpoint(&copy).unwrap();
+
+        let mut receiver = open_at(&ours, 3);
+        let before = receiver.store.view().unwrap();
+        receiver.install_snapshot(&copy, (9, 1).into()).unwrap();
+        let after = receiver.store.view().unwrap();
+        assert_eq!((before.revision(), after.revision()), (1, 2));
     }
 
     #[test]

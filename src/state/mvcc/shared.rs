@@ -48,6 +48,9 @@ pub(super) struct Committed {
     /// it publishes the new revision.
     pub(super) generation: Arc<Generation>,
     pub(super) revision: i64,
+    /// A snapshot of `generation` with this sequence number is at `revision`. [`Shared::publish`]
+    /// sets it.
+    pub(super) sequence: u64,
     pub(super) compacted_revision: i64,
     pub(super) counts: Counts,
     pub(super) history: Arc<HistorySizes>,
@@ -76,8 +79,10 @@ impl Shared {
         self.committed.load()
     }
 
-    /// Makes `committed` visible to readers. Its changes must already be written to RocksDB.
-    pub(super) fn publish(&self, committed: Committed) {
+    /// Makes `committed` visible to readers. Its changes must already be written to RocksDB, and no
+    /// later revision may be. Only the writer can know that.
+    pub(super) fn publish(&self, mut committed: Committed) {
+        committed.sequence = committed.generation.latest_sequence();
         self.committed.store(Arc::new(committed));
     }
 

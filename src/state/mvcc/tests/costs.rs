@@ -4,7 +4,9 @@ use super::{Fixture, bytes, delete, get, list, put, temp_dir};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::etcdserverpb::range_request::SortOrder;
 use crate::state::mvcc::{EventsRequest, ReadError, Reads as _, Staged, Store};
-use crate::state::storage::{Column, Lookup as _, Settings, bytes_read, if_cached, rows_touched};
+use crate::state::storage::{
+    Batch, Column, Lookup as _, Settings, bytes_read, if_cached, keys, rows_touched,
+};
 
 /// A store that never flushes, so that every run touches the same number of rows.
 pub(super) fn fixture() -> Fixture {
@@ -50,6 +52,26 @@ fn a_key_that_was_overwritten_or_read_lately_needs_no_look_up() {
         fixture.put("key", "2");
     };
     assert_eq!(rows_touched(update), 0);
+}
+
+#[test]
+fn a_view_reads_its_revision_only_after_a_write_that_is_not_published() {
+    let mut fixture = fixture();
+    let store = fixture.store.clone();
+    let cost_of_view =
+        |revision| rows_touched(|| assert_eq!(store.view().unwrap().revision(), revision));
+    fill(&mut fixture, "a", 1, 2);
+    assert_eq!(cost_of_view(3), 0);
+    fixture.writer.prepare_close().unwrap();
+    assert_eq!(cost_of_view(3), 0);
+    fixture.compact(3);
+    assert_eq!(cost_of_view(3), 0);
+
+    // This is the state between a commit's write and its publication.
+    let mut batch = Batch::new();
+    batch.put(Column::Current, keys::REVISION, &4_i64.to_be_bytes());
+    fixture.engine.write(batch).unwrap();
+    assert_eq!(cost_of_view(4), 1);
 }
 
 #[test]

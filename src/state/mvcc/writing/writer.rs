@@ -51,6 +51,8 @@ impl Writer {
         engine: Arc<Engine>,
         write: Option<WriteRows<'_>>,
     ) -> Result<Writer, StorageError> {
+        // Read this first, so that a snapshot that still has this number has no later revision.
+        let sequence = generation.latest_sequence();
         let revision = current_row::read_revision(generation.columns())?;
         let compaction = Compaction::open(&generation)?;
         let compacted_revision = compaction.scheduled_revision;
@@ -65,6 +67,7 @@ impl Writer {
         let committed = Committed {
             generation,
             revision,
+            sequence,
             compacted_revision,
             counts: counts.counts().clone(),
             history: history.sizes(),
@@ -194,7 +197,9 @@ impl Writer {
     /// Removes about `max_rows` compacted rows. Returns whether there is more to do.
     pub fn compaction_step(&mut self, max_rows: usize) -> Result<bool, StorageError> {
         let generation = &self.committed.generation;
-        self.compaction.step(&self.shared, generation, max_rows)
+        let has_more = self.compaction.step(&self.shared, generation, max_rows)?;
+        self.publish_sequence();
+        Ok(has_more)
     }
 
     /// Whether [`Writer::merge_step`] has work.
@@ -224,7 +229,17 @@ impl Writer {
     pub fn prepare_flush(&mut self) -> Result<(), StorageError> {
         let write = |batch| self.shared.engine.write(batch);
         self.history
-            .save_if_changed(self.committed.revision, &write)
+            .save_if_changed(self.committed.revision, &write)?;
+        self.publish_sequence();
+        Ok(())
+    }
+
+    /// Follows a write outside of a commit. Otherwise each view would read the revision from RocksDB
+    /// until the next commit.
+    fn publish_sequence(&self) {
+        if self.shared.load().sequence != self.committed.generation.latest_sequence() {
+            self.shared.publish(self.committed.clone());
+        }
     }
 
     /// Like [`Writer::prepare_flush`], but also saves the count index, which can be large.

@@ -101,6 +101,11 @@ impl Snapshot {
         self.columns().get(column, key)
     }
 
+    /// Two snapshots of one generation have the same rows if this number is the same.
+    pub(crate) fn sequence(&self) -> u64 {
+        self.snapshot.sequence_number()
+    }
+
     /// A sorter whose temporary file is on the same volume as the state.
     pub(crate) fn sorter(&self) -> Sorter {
         Sorter::new(self.generation.db.path())
@@ -247,6 +252,11 @@ impl Engine {
 impl Generation {
     pub(crate) fn snapshot(self: &Arc<Self>) -> Snapshot {
         Snapshot::new(self, None)
+    }
+
+    /// The [`Snapshot::sequence`] of a snapshot that is taken now. Each write raises it.
+    pub(crate) fn latest_sequence(&self) -> u64 {
+        self.db.latest_sequence_number()
     }
 
     /// A snapshot that also pins all `Log` files, for long reads that cannot start over.

@@ -165,14 +165,13 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// A miss of the cache is `Incomplete` too. It occurs again in the jump, unless it is in a gap.
     #[inline]
     fn finish_move(&mut self) {
         self.landing = None;
         if let Some(jumps) = &mut self.jumps
             && !self.iterator.valid()
             && let Err(error) = self.iterator.status()
-            && error.kind() == ErrorKind::Incomplete
+            && has_skipped_too_many(&error)
         {
             self.landing = Some(jumps.jump(self.generation));
         }
@@ -228,6 +227,13 @@ impl<'a> Jumps<'a> {
     }
 }
 
+/// A miss of the cache is `Incomplete` too, and only the text tells the two apart. If RocksDB changes
+/// the text, a read among dead rows counts as a miss, and jumps once it may wait.
+fn has_skipped_too_many(error: &rocksdb::Error) -> bool {
+    error.kind() == ErrorKind::Incomplete
+        && (!is_cache_only() || error.as_ref().contains("Too many internal keys skipped"))
+}
+
 pub(super) fn read_options(snapshot: Option<&Snapshot<'_>>) -> ReadOptions {
     let mut options = ReadOptions::default();
     if let Some(snapshot) = snapshot {
@@ -254,6 +260,10 @@ fn row_at<'i>(
 
 impl Generation {
     pub(super) fn read_error(&self, error: rocksdb::Error) -> StorageError {
+        if error.kind() == ErrorKind::Incomplete {
+            // A miss of the cache is frequent, and is no sign of damage.
+            return read_error(error);
+        }
         self.damage.note(read_error(error))
     }
 }

@@ -6,9 +6,11 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::state::storage::rewrite::Rewrite;
-use crate::state::storage::tests::{files_of, open, put, wait_for_compactions};
+use crate::state::storage::tests::{
+    files_of, open, open_with_fixed_files, put, wait_for_compactions,
+};
 use crate::state::storage::{
-    Batch, Bounds, Column, Columns, Engine, RewriteScope, keys, rows_touched,
+    Batch, Bounds, Column, Columns, Engine, RewriteScope, if_cached, keys, rows_touched,
 };
 
 fn item(number: u32) -> Vec<u8> {
@@ -76,6 +78,27 @@ fn a_queue_costs_the_same_at_any_age_and_its_reads_start_no_flush() {
         engine.flush().unwrap();
         assert!(rows_touched(|| pass_items(&engine, 300, stride)) < 500);
     }
+}
+
+#[test]
+fn a_read_from_memory_jumps_over_dead_rows_but_not_after_a_miss() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open_with_fixed_files(dir.path());
+    let keys: Vec<_> = (0..20).map(item).collect();
+    write(&engine, &keys, Some(b""));
+    write(&engine, &keys[..19], None);
+    let generation = engine.generation();
+    let first_key = |from: &[u8]| {
+        let mut rows = generation.rows(Column::Current, Bounds::default());
+        rows.seek(from);
+        rows.row().map(|row| row.map(|(key, _)| key.to_vec()))
+    };
+    assert_eq!(if_cached(|| first_key(b"q")), Some(Ok(Some(item(19)))));
+
+    engine.flush().unwrap();
+    let miss = || assert_eq!(if_cached(|| first_key(&item(19))), None);
+    assert_eq!(rows_touched(miss), 1);
+    assert_eq!(generation.damage.last_failure(), None);
 }
 
 #[test]

@@ -94,7 +94,11 @@ impl View {
         snapshot: Snapshot,
         compacted_revision: i64,
     ) -> Result<View, ReadError> {
-        let revision = current_row::read_revision(snapshot.columns())?;
+        let revision = if snapshot.sequence() == committed.sequence {
+            committed.revision
+        } else {
+            current_row::read_revision(snapshot.columns())?
+        };
         if revision > committed.revision {
             shared.raise_viewed_revision(revision);
         }
