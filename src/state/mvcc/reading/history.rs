@@ -2,7 +2,11 @@
 //!
 //! A key that was live at revision R is either still in `Current` or in `Deleted`. Both columns are
 //! read in key order. If a key has changed after R, a [`Walk`] finds its last change at or before R.
+//!
+//! The source [reads ahead](super::read_ahead), but never more keys than it has read before. So a read
+//! that stops early wastes at most half of its work.
 
+use super::read_ahead::{OldRecord, ReadAhead};
 use super::source::{self, LiveKey, Source};
 use super::values::Values;
 use super::walk::{Walk, Wanted};
@@ -13,7 +17,7 @@ use crate::state::mvcc::revision::Revision;
 use crate::state::mvcc::rows::log_row::LogRow;
 use crate::state::mvcc::rows::record::{self, current_row};
 use crate::state::mvcc::shared::{Committed, Shared};
-use crate::state::storage::{Bounds, Column, Rows, Snapshot, keys};
+use crate::state::storage::{Bounds, Column, Rows, Snapshot, StorageError, keys};
 
 /// If counting a range reads more keys than this, the count is cached for the list's next page. A
 /// count that uses the count index reads only two blocks of about 64 keys, so it stays below this
@@ -26,7 +30,7 @@ const KEYS_PER_LOG_ROW: u64 = if cfg!(test) { 1 } else { 4 };
 /// Reads the state after a change from a RocksDB snapshot. The change must not be below the
 /// snapshot's compacted revision.
 pub(super) struct HistorySource<'a> {
-    walk: Walk<'a>,
+    ahead: ReadAhead<'a>,
     snapshot: &'a Snapshot,
     shared: &'a Shared,
     live: Rows<'a>,
@@ -38,8 +42,8 @@ pub(super) struct HistorySource<'a> {
     counts: &'a Counts,
     /// Keys looked at so far, live or not.
     keys_read: usize,
-    /// The record or stub last returned.
-    stored: Vec<u8>,
+    /// See [`Source::limit_read_ahead`].
+    max_keys_ahead: usize,
 }
 
 impl<'a> HistorySource<'a> {
@@ -50,8 +54,9 @@ impl<'a> HistorySource<'a> {
         range: &KeyRange<'a>,
         committed: &'a Committed,
     ) -> HistorySource<'a> {
+        let walk = Walk::new(snapshot, shared, &committed.history, target, *range);
         HistorySource {
-            walk: Walk::new(snapshot, shared, &committed.history, target, *range),
+            ahead: ReadAhead::new(walk, snapshot.columns()),
             snapshot,
             shared,
             live: snapshot.rows(Column::Current, range.bounds()),
@@ -60,15 +65,16 @@ impl<'a> HistorySource<'a> {
             end: None,
             counts: &committed.counts,
             keys_read: 0,
-            stored: Vec::new(),
+            max_keys_ahead: usize::MAX,
         }
     }
 
     /// The indexes know only whole revisions. So this counts either the range's keys, or the previous
     /// revision plus the creations and deletions up to the target, whichever has fewer rows.
     fn count_within_revision(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
-        let target = self.walk.target();
+        let target = self.ahead.walk.target();
         self.seek(range.start, None)?;
+        self.limit_read_ahead(target.sub as usize + 1);
         let mut live_keys = 0;
         for _ in 0..=target.sub {
             match self.advance(Wanted::Existence)? {
@@ -76,9 +82,11 @@ impl<'a> HistorySource<'a> {
                 None => return Ok(live_keys),
             }
         }
-        self.walk.set_target(Revision::end_of(target.main - 1));
+        self.ahead
+            .walk
+            .set_target(Revision::end_of(target.main - 1));
         let counted = self.count(range);
-        self.walk.set_target(target);
+        self.ahead.walk.set_target(target);
         let mut count = counted?;
         let end = keys::log(target.main, target.sub + 1);
         let mut rows = self.snapshot.rows(Column::Log, Bounds::until(end));
@@ -93,38 +101,50 @@ impl<'a> HistorySource<'a> {
         Ok(count)
     }
 
-    /// Consumes the next live or deleted key, or returns `None` at the end. If the key was live at
-    /// the target revision, returns what [`Walk::back`] returns, and fills `stored`.
-    fn advance(&mut self, wanted: Wanted) -> Result<Option<Option<u32>>, ReadError> {
+    /// Consumes the next live or deleted key. Returns what [`ReadAhead::take`] returns.
+    fn advance(&mut self, wanted: Wanted) -> Result<Option<Option<OldRecord>>, ReadError> {
+        if self.ahead.is_empty() {
+            self.ahead.clear();
+            let max_keys = self.keys_read.min(self.max_keys_ahead).max(1);
+            while self.ahead.has_room(max_keys) && self.add_next_key(wanted)? {}
+            self.ahead.read_log(wanted)?;
+        }
+
+        let found = self.ahead.take(wanted)?;
+        self.keys_read += usize::from(found.is_some());
+        Ok(found)
+    }
+
+    /// Consumes a row of `Current` or `Deleted`, and adds its key to `ahead`. Returns false at the end.
+    fn add_next_key(&mut self, wanted: Wanted) -> Result<bool, StorageError> {
         let is_before_end = |key: &[u8]| self.end.as_deref().is_none_or(|end| key < end);
         let live = self.live.row()?.filter(|(key, _)| is_before_end(key));
         let deleted = match self.deleted.row()? {
             Some((key, at)) => Some((keys::parse_deleted_by_key(key)?, at)),
             None => None,
         };
-        let sub = match (live, deleted) {
-            (None, None) => return Ok(None),
+        match (live, deleted) {
+            (None, None) => return Ok(false),
             (Some((live, _)), Some((deleted, _))) if live == deleted => {
                 // This row belongs to a large deletion that is not committed, so the key is still
                 // live.
                 self.deleted.step();
-                return self.advance(wanted);
             }
             (Some((key, value)), deleted) if deleted.is_none_or(|(deleted, _)| key < deleted) => {
                 let last = current_row::parse_fields(key, value)?;
-                let sub = self.walk.back_from_put(last, wanted, &mut self.stored)?;
+                let step = self.ahead.walk.step_from_put(last, wanted);
+                self.ahead.add(key, step, last.stored.len());
                 self.live.step();
-                sub
             }
             (_, Some((key, at))) => {
                 let at = Revision::of_deletion(key, at)?;
-                let sub = self.walk.back(key, at, wanted, &mut self.stored)?;
+                let step = self.ahead.walk.step_from_deletion(at);
+                self.ahead.add(key, step, 0);
                 self.deleted.step();
-                sub
             }
             (Some(_), None) => unreachable!("a live key without a deletion comes first"),
-        };
-        Ok(Some(sub))
+        }
+        Ok(true)
     }
 }
 
@@ -143,18 +163,18 @@ impl<'a> Source<'a> for HistorySource<'a> {
         self.live.seek(start);
         self.deleted.seek(&keys::deleted_by_key(start));
         self.end = end.map(<[u8]>::to_vec);
+        self.ahead.clear();
+        self.max_keys_ahead = usize::MAX;
         Ok(())
     }
 
     fn next(&mut self) -> Result<Option<LiveKey<'_>>, ReadError> {
         while let Some(found) = self.advance(Wanted::Record)? {
-            self.keys_read += 1;
-            if let Some(sub) = found {
-                return Ok(Some(LiveKey {
-                    key: record::key_of(&self.stored).expect("the record was parsed"),
-                    sub,
-                    stored: &self.stored,
-                }));
+            if let Some(found) = found {
+                let sub = found.sub;
+                let stored = self.ahead.stored(found);
+                let key = record::key_of(stored).expect("the record was parsed");
+                return Ok(Some(LiveKey { key, sub, stored }));
             }
         }
         Ok(None)
@@ -162,12 +182,15 @@ impl<'a> Source<'a> for HistorySource<'a> {
 
     fn skip(&mut self) -> Result<bool, ReadError> {
         while let Some(found) = self.advance(Wanted::Existence)? {
-            self.keys_read += 1;
             if found.is_some() {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    fn limit_read_ahead(&mut self, keys: usize) {
+        self.max_keys_ahead = keys;
     }
 
     fn values(&self) -> Values<'a> {
@@ -179,11 +202,11 @@ impl<'a> Source<'a> for HistorySource<'a> {
     }
 
     fn count(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
-        if !self.walk.target().is_end() {
+        if !self.ahead.walk.target().is_end() {
             return self.count_within_revision(range);
         }
         let counted = &self.shared.counted_ranges;
-        let larger = counted.containing(self.walk.target().main, range);
+        let larger = counted.containing(self.ahead.walk.target().main, range);
         let read_before = self.keys_read;
         let keys = match &larger {
             Some(larger) => {
@@ -192,7 +215,7 @@ impl<'a> Source<'a> for HistorySource<'a> {
             None => source::count(self, range)?,
         };
         if larger.is_some() || self.keys_read - read_before > EXPENSIVE_COUNT_KEYS {
-            counted.keep(self.walk.target().main, range, keys);
+            counted.keep(self.ahead.walk.target().main, range, keys);
         }
         Ok(keys)
     }
@@ -200,7 +223,7 @@ impl<'a> Source<'a> for HistorySource<'a> {
     fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError> {
         let compacted_revision = || self.shared.load().compacted_revision;
         let past = &self.shared.past_counts;
-        let target = self.walk.target().main;
+        let target = self.ahead.walk.target().main;
         let nearest = past.nearest(target, self.counts, compacted_revision());
         let Some(whole) = nearest.whole_blocks(range) else {
             return Ok(None);

@@ -291,7 +291,13 @@ impl<'a, 'p> Selection<'a, 'p> {
     ) -> Result<Option<i64>, ReadError> {
         let mut count = 0;
         source.seek(range.start, None)?;
-        while let Some(row) = source.next()? {
+        loop {
+            if let Some(limit) = self.plan.stop_at {
+                source.limit_read_ahead((limit - self.so_far.records).saturating_add(1));
+            }
+            let Some(row) = source.next()? else {
+                return Ok(Some(count));
+            };
             count += 1;
             let is_wanted = self.plan.passes(row.key, row.stored)?;
             if is_wanted && self.plan.stop_at == Some(self.so_far.records) {
@@ -306,7 +312,6 @@ impl<'a, 'p> Selection<'a, 'p> {
                 self.add(row)?;
             }
         }
-        Ok(Some(count))
     }
 
     /// Like [`Selection::read_forwards`], but begins with the range's last block. Each block is read

@@ -29,6 +29,9 @@ pub(crate) trait Source<'a>: Sized {
         Ok(self.next()?.is_some())
     }
 
+    /// Says that the caller may stop after this many more keys. It holds until the next seek.
+    fn limit_read_ahead(&mut self, _keys: usize) {}
+
     /// Resolves the stubs that this source yields.
     fn values(&self) -> Values<'a>;
 

@@ -1,17 +1,16 @@
 //! The walk from a key's last change back to its state at an old revision, the *target*.
 //!
-//! Each row of the log names the key's previous change, so a step is one look-up. The walk may continue
+//! Each row of the log names the key's previous change, so a step reads one row. The walk may continue
 //! at any change after the target, and a [`ChangeSearch`] suggests the first one. So a read usually takes
 //! one or two steps for a key, however often the key has changed since.
+//! [`read_ahead`](super::read_ahead) takes those steps for many keys together. [`Walk::finish`] takes any
+//! further ones.
 //!
 //! If the suggested row is another key's, each further step also tries the next row of that revision. So
 //! a wrong suggestion at most doubles the look-ups.
 //!
 //! For a deletion by a sweep, the search can only guess the row. If the guess is wrong, a second search
 //! skips the sweeps. It finds the key's first other overwrite or deletion, and the walk continues there.
-//!
-//! Most keys have changed only once, and their first step is cheaper than a search. So a walk searches
-//! after its first step, but at once if the read's last changed key has changed several times.
 
 use crate::state::mvcc::ReadError;
 use crate::state::mvcc::indexes::history_sizes::HistorySizes;
@@ -37,6 +36,37 @@ pub(super) enum Wanted {
     Existence,
 }
 
+/// What one change of a key tells about its state at the target.
+pub(super) enum Step<'r> {
+    /// The key had this record or stub.
+    Live { sub: u32, stored: &'r [u8] },
+    /// The key did not exist.
+    Absent,
+    /// The walk must continue at this change.
+    Earlier(Revision),
+}
+
+/// Where the walk of one key continues.
+#[derive(Clone, Copy)]
+pub(super) struct Position {
+    /// The earliest change of the key that is known, and not read yet.
+    pub(super) next: Revision,
+    /// A change before `next` that may be the key's.
+    pub(super) suggested: Option<Revision>,
+    /// Whether the search has suggested a deletion by a sweep, and no row has confirmed it.
+    pub(super) has_guessed: bool,
+}
+
+impl Position {
+    pub(super) fn at(next: Revision) -> Position {
+        Position {
+            next,
+            suggested: None,
+            has_guessed: false,
+        }
+    }
+}
+
 /// The walks of one read.
 pub(super) struct Walk<'a> {
     snapshot: &'a Snapshot,
@@ -47,7 +77,6 @@ pub(super) struct Walk<'a> {
     range: KeyRange<'a>,
     /// Made by the first walk that needs it.
     search: Option<ChangeSearch<'a>>,
-    searches_at_once: bool,
 }
 
 impl<'a> Walk<'a> {
@@ -65,7 +94,6 @@ impl<'a> Walk<'a> {
             target,
             range,
             search: None,
-            searches_at_once: false,
         }
     }
 
@@ -78,105 +106,68 @@ impl<'a> Walk<'a> {
         self.search = None;
     }
 
-    /// Like [`Walk::back`], for a key whose last change is the put `last`.
+    /// If the put is before the target, the key must not have changed between the two.
     #[inline]
-    pub(super) fn back_from_put(
-        &mut self,
-        last: StoredPut<'_>,
-        wanted: Wanted,
-        out: &mut Vec<u8>,
-    ) -> Result<Option<u32>, ReadError> {
-        if self.take_if_wanted(last, wanted, out) {
-            return Ok(Some(last.at.sub));
-        }
-        self.back(last.key, last.at, wanted, out)
-    }
-
-    /// Walks back from the key's last change, which is a deletion or is after the target. If the key
-    /// was live at the target, copies the wanted record or stub to `out`, and returns its sub-revision.
-    pub(super) fn back(
-        &mut self,
-        key: &[u8],
-        last: Revision,
-        wanted: Wanted,
-        out: &mut Vec<u8>,
-    ) -> Result<Option<u32>, ReadError> {
-        if last <= self.target {
-            return Ok(None);
-        }
-
-        let searching_step = if self.searches_at_once { 0 } else { 1 };
-        let mut next = last;
-        let mut suggested = None;
-        let mut is_guess = false;
-        let mut after_sweeps = None;
-        for step in 0_u64.. {
-            if step == searching_step {
-                let first = self.search(key, last, Sweeps::Guess)?;
-                self.searches_at_once = first.at < last;
-                suggested = Some(first.at);
-                is_guess = first.is_guess && first.at < next;
-            }
-            if step == MAX_STEPS_IN_PLACE {
-                check_may_wait("a key's history is long")?;
-            }
-
-            let mut change = self.try_suggested(key, &mut suggested, next)?;
-            if std::mem::take(&mut is_guess) && change.is_none() {
-                after_sweeps = Some(self.search(key, next, Sweeps::Skip)?.at);
-            }
-            if change.is_none() {
-                change = self.try_suggested(key, &mut after_sweeps, next)?;
-            }
-            let (at, value) = match change {
-                Some(change) => change,
-                None => self.read(next)?,
-            };
-
-            let row = LogRow::parse(at, &value)?;
-            if at <= self.target {
-                // The key was changed again later in the same revision.
-                row.stored.clone_into(out);
-                return Ok(Some(at.sub));
-            }
-            next = match row.predecessor {
-                Predecessor::None => break,
-                Predecessor::Tombstone(deletion) if deletion <= self.target => break,
-                Predecessor::Tombstone(earlier) | Predecessor::Put(earlier) => earlier,
-                Predecessor::Inline { sub, stored } => {
-                    let fields = record::parse_in(Column::Log, &at.to_bytes(), stored)?;
-                    let put = StoredPut::new(sub, stored, &fields);
-                    if self.take_if_wanted(put, wanted, out) {
-                        return Ok(Some(sub));
-                    }
-                    put.at
-                }
-            };
-            if next >= at {
-                let problem = format!("the predecessor {next} is not earlier");
-                return Err(StorageError::corrupt(Column::Log, &at.to_bytes(), problem).into());
-            }
-        }
-        Ok(None)
-    }
-
-    /// Whether the walk ends at this put. The key must not have changed between the put and the target.
-    #[inline]
-    fn take_if_wanted(&self, put: StoredPut<'_>, wanted: Wanted, out: &mut Vec<u8>) -> bool {
+    pub(super) fn step_from_put<'r>(&self, put: StoredPut<'r>, wanted: Wanted) -> Step<'r> {
         let is_seen = put.at <= self.target;
-        match wanted {
-            Wanted::Record => {
-                if is_seen {
-                    put.stored.clone_into(out);
-                }
-                is_seen
-            }
+        let stored: &[u8] = match wanted {
+            Wanted::Record if is_seen => put.stored,
             // A key lives without a break from its creation to each of its later puts.
-            Wanted::Existence => is_seen || Revision::end_of(put.create_revision) <= self.target,
+            Wanted::Existence
+                if is_seen || Revision::end_of(put.create_revision) <= self.target =>
+            {
+                &[]
+            }
+            _ => return Step::Earlier(put.at),
+        };
+        let sub = put.at.sub;
+        Step::Live { sub, stored }
+    }
+
+    /// Like [`Walk::step_from_put`], for a deletion.
+    pub(super) fn step_from_deletion(&self, at: Revision) -> Step<'static> {
+        if at <= self.target {
+            Step::Absent
+        } else {
+            Step::Earlier(at)
         }
     }
 
-    fn search(
+    /// Takes the step back from the change `at`, whose row is `row`.
+    pub(super) fn step<'r>(
+        &self,
+        at: Revision,
+        row: &LogRow<'r>,
+        wanted: Wanted,
+    ) -> Result<Step<'r>, StorageError> {
+        if at <= self.target {
+            // The key was changed again later in the same revision.
+            return Ok(Step::Live {
+                sub: at.sub,
+                stored: row.stored,
+            });
+        }
+
+        let step = match row.predecessor {
+            Predecessor::None => Step::Absent,
+            Predecessor::Tombstone(deletion) => self.step_from_deletion(deletion),
+            Predecessor::Put(earlier) => Step::Earlier(earlier),
+            Predecessor::Inline { sub, stored } => {
+                let fields = record::parse_in(Column::Log, &at.to_bytes(), stored)?;
+                self.step_from_put(StoredPut::new(sub, stored, &fields), wanted)
+            }
+        };
+        if let Step::Earlier(next) = step
+            && next >= at
+        {
+            let problem = format!("the predecessor {next} is not earlier");
+            return Err(StorageError::corrupt(Column::Log, &at.to_bytes(), problem));
+        }
+        Ok(step)
+    }
+
+    /// Suggests the key's first change after the target, or `known` if it finds no earlier one.
+    pub(super) fn search(
         &mut self,
         key: &[u8],
         known: Revision,
@@ -186,6 +177,48 @@ impl<'a> Walk<'a> {
         let begin = || ChangeSearch::new(self.history, columns, self.target, self.range);
         let search = self.search.get_or_insert_with(begin);
         search.first_change(key, known, sweeps)
+    }
+
+    /// Walks on until the key's state is known. If the key was live at the target, appends the wanted
+    /// record or stub to `out`, and returns its sub-revision.
+    pub(super) fn finish(
+        &mut self,
+        key: &[u8],
+        mut position: Position,
+        wanted: Wanted,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<u32>, ReadError> {
+        let mut after_sweeps = None;
+        let mut change = self.read(position.next)?;
+        let mut steps = 0;
+        loop {
+            let (at, value) = change;
+            let next = match self.step(at, &LogRow::parse(at, &value)?, wanted)? {
+                Step::Live { sub, stored } => {
+                    out.extend_from_slice(stored);
+                    return Ok(Some(sub));
+                }
+                Step::Absent => return Ok(None),
+                Step::Earlier(next) => next,
+            };
+
+            steps += 1;
+            if steps == MAX_STEPS_IN_PLACE {
+                check_may_wait("a key's history is long")?;
+            }
+            if std::mem::take(&mut position.has_guessed) {
+                after_sweeps = Some(self.search(key, next, Sweeps::Skip)?.at);
+            }
+
+            let mut found = self.try_suggested(key, &mut position.suggested, next)?;
+            if found.is_none() {
+                found = self.try_suggested(key, &mut after_sweeps, next)?;
+            }
+            change = match found {
+                Some(found) => found,
+                None => self.read(next)?,
+            };
+        }
     }
 
     /// Returns the suggested change if it is the key's, and before `next`. If it is another key's,

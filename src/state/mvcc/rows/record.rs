@@ -68,7 +68,6 @@ pub(in crate::state::mvcc) struct StoredPut<'a> {
     pub(in crate::state::mvcc) at: Revision,
     /// The record or its stub.
     pub(in crate::state::mvcc) stored: &'a [u8],
-    pub(in crate::state::mvcc) key: &'a [u8],
     pub(in crate::state::mvcc) create_revision: i64,
 }
 
@@ -78,7 +77,6 @@ impl<'a> StoredPut<'a> {
         StoredPut {
             at: Revision::new(fields.mod_revision, sub),
             stored,
-            key: fields.key,
             create_revision: fields.create_revision,
         }
     }

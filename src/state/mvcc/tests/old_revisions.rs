@@ -1,5 +1,7 @@
 //! Checks that a read at an old revision touches few rows, however often its keys have changed since.
 
+use std::ops::ControlFlow;
+
 use prost::Message as _;
 
 use super::costs::{assert_touches_at_most, fill, fixture};
@@ -7,9 +9,9 @@ use super::{Fixture, delete, get, list, put};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::etcdserverpb::range_request::SortOrder;
 use crate::proto::mvccpb::KeyValue;
-use crate::state::mvcc::Store;
 use crate::state::mvcc::indexes::history_sizes::remove_subs;
-use crate::state::storage::if_cached;
+use crate::state::mvcc::{ReadError, Reads as _, Store};
+use crate::state::storage::{Batch, Column, Engine, if_cached, keys, rows_touched};
 
 /// Puts the keys `a/0000` and following in one revision, from the highest down.
 fn put_together(fixture: &mut Fixture, keys: usize) -> i64 {
@@ -100,6 +102,103 @@ fn keys_that_have_changed_once_need_no_search() {
     settle(&mut fixture);
 
     assert_touches_at_most(210, || assert_eq!(versions_at(&fixture, 101), [1; 100]));
+}
+
+#[test]
+fn keys_that_have_changed_together_are_read_in_one_pass() {
+    let mut fixture = fixture();
+    let revision = put_together(&mut fixture, 200);
+    put_together(&mut fixture, 200);
+    settle(&mut fixture);
+
+    let read = || assert_eq!(versions_at(&fixture, revision), [1; 200]);
+    assert!(Engine::look_ups_and_seeks(read) < 30);
+}
+
+#[test]
+fn keys_that_were_deleted_together_are_counted_in_one_pass() {
+    let mut fixture = fixture();
+    let revision = put_together(&mut fixture, 200);
+    fixture.delete("a/", "a0");
+    settle(&mut fixture);
+    let count = RangeRequest {
+        count_only: true,
+        ..list("a/", "a0", revision, 0)
+    };
+    let read = || assert_eq!(fixture.store.range(&count).unwrap().count, 200);
+    assert!(Engine::look_ups_and_seeks(read) < 60);
+}
+
+#[test]
+fn a_pass_seeks_over_the_rest_of_long_transactions() {
+    let mut fixture = fixture();
+    let revision = put_together(&mut fixture, 20);
+    for key in 0..20 {
+        fixture.command(|staged| {
+            put(staged, &format!("a/{key:04}"), "");
+            (0..100).for_each(|other| put(staged, &format!("b/{other}"), ""));
+        });
+    }
+    settle(&mut fixture);
+
+    assert_touches_at_most(120, || assert_eq!(versions_at(&fixture, revision), [1; 20]));
+}
+
+#[test]
+fn a_page_reads_no_log_row_beyond_its_limit() {
+    let mut fixture = fixture();
+    let revision = put_together(&mut fixture, 100);
+    put_together(&mut fixture, 100);
+    // A page of 17 keys needs one more, for `more`. The keys were put from the highest down.
+    let mut batch = Batch::new();
+    batch.put(Column::Log, &keys::log(revision + 1, 99 - 18), b"malformed");
+    fixture.engine.write(batch).unwrap();
+
+    let page = |limit| list("a/", "a/0020", revision, limit);
+    assert_eq!(versions(&fixture, &page(17)), [1; 17]);
+    assert!(fixture.store.range(&page(18)).is_err());
+}
+
+#[test]
+fn old_records_that_are_too_large_to_read_ahead_are_read_again() {
+    let mut fixture = fixture();
+    let value = |key: usize| format!("{key:0900}");
+    for key in 0..64 {
+        fixture.put(&format!("a/{key:04}"), &value(key));
+    }
+    let revision = fixture.store.revision();
+    put_together(&mut fixture, 64);
+    settle(&mut fixture);
+
+    let rows = rows_touched(|| {
+        let listed = fixture.store.range(&list("a/", "a0", revision, 0)).unwrap();
+        let decode = |record| KeyValue::decode(record).unwrap().value;
+        let values = Vec::from_iter(listed.kvs.into_iter().map(decode));
+        assert_eq!(values, Vec::from_iter((0..64).map(value)));
+    });
+    assert!((2 * 64 + 20..3 * 64).contains(&rows), "{rows} rows");
+}
+
+#[test]
+fn a_list_whose_rows_a_compaction_drops_meanwhile_fails() {
+    let mut fixture = fixture();
+    let revision = put_together(&mut fixture, 100);
+    put_together(&mut fixture, 100);
+    // Only files below level 0 are dropped.
+    fixture.engine.rewrite_all();
+    fixture.put("b", "");
+    let view = fixture.store.view().unwrap();
+    let request = list("a/", "a0", revision, 0);
+    assert_eq!(view.range(&request).unwrap().count, 100);
+
+    let listed = view.range_while(&request, &mut |so_far| {
+        if so_far.records == 40 {
+            fixture.compact(revision + 2);
+            fixture.engine.flush().unwrap();
+        }
+        ControlFlow::Continue(())
+    });
+    assert_eq!(listed, Err(ReadError::Compacted));
 }
 
 #[test]

@@ -4,14 +4,30 @@ use std::collections::BTreeSet;
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use rocksdb::statistics::Ticker;
 
 use crate::state::storage::rewrite::Rewrite;
+use crate::state::storage::tests::work::counting_options;
 use crate::state::storage::tests::{
     files_of, open, open_with_fixed_files, put, wait_for_compactions,
 };
 use crate::state::storage::{
     Batch, Bounds, Column, Columns, Engine, RewriteScope, if_cached, keys, rows_touched,
 };
+
+impl Engine {
+    /// Runs `work` and counts its look-ups and seeks, in all stores that this thread has opened.
+    pub(crate) fn look_ups_and_seeks(work: impl FnOnce()) -> u64 {
+        let counters = counting_options();
+        let count = || {
+            counters.get_ticker_count(Ticker::NumberKeysRead)
+                + counters.get_ticker_count(Ticker::NumberDbSeek)
+        };
+        let before = count();
+        work();
+        count() - before
+    }
+}
 
 fn item(number: u32) -> Vec<u8> {
     [&b"q"[..], &number.to_be_bytes()].concat()
