@@ -58,7 +58,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "auth::TokenChange",
             "auth::TreeOrder",
             "auth::table",
-            "lease::sizes",
+            "lease::attachments",
             "lease::table",
             "log_id",
             "mvcc",
