@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
@@ -23,8 +24,8 @@ pub(crate) struct Attachments(RwLock<KeySets>);
 pub(crate) struct KeySets {
     /// Has every lease, even one without keys. A hash table would hold the lock while it grows.
     by_lease: BTreeMap<i64, KeySet>,
-    /// The number of commits so far.
-    commits: u64,
+    /// The number of commits so far. It is atomic so that a commit waits for no reader.
+    commits: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -43,7 +44,7 @@ impl Attachments {
     /// A lease's committed keys, sorted. `None` if the lease is unknown, has staged changes, or
     /// changes during the call.
     pub(super) fn list(&self, id: i64) -> Option<Vec<Bytes>> {
-        let commits = self.read().commits;
+        let commits = self.read().commits();
         let mut listed: Vec<Bytes> = Vec::new();
         loop {
             let sets = self.read();
@@ -75,7 +76,7 @@ impl Attachments {
         let mut sets = self.0.write();
         let set = KeySet {
             keys: BTreeSet::new(),
-            commit: sets.commits + 1,
+            commit: sets.commits() + 1,
         };
         sets.by_lease.insert(id, set);
     }
@@ -92,7 +93,7 @@ impl Attachments {
         change: impl FnOnce(&mut BTreeSet<Bytes>) -> T,
     ) -> Option<T> {
         let mut sets = self.0.write();
-        let next_commit = sets.commits + 1;
+        let next_commit = sets.commits() + 1;
         let set = sets.by_lease.get_mut(&id)?;
         set.commit = next_commit;
         Some(change(&mut set.keys))
@@ -100,7 +101,7 @@ impl Attachments {
 
     /// Must be called only when RocksDB has the rows of all changes so far.
     pub(crate) fn mark_committed(&self) {
-        self.0.write().commits += 1;
+        self.read().commits.fetch_add(1, Ordering::Release);
     }
 }
 
@@ -112,11 +113,44 @@ impl KeySets {
 
     /// A lease's committed keys. `None` if the lease is unknown or has staged changes.
     pub(super) fn committed(&self, id: i64) -> Option<&BTreeSet<Bytes>> {
-        self.unchanged_since(self.commits, id)
+        self.unchanged_since(self.commits(), id)
+    }
+
+    fn commits(&self) -> u64 {
+        self.commits.load(Ordering::Acquire)
     }
 
     fn unchanged_since(&self, commit: u64, id: i64) -> Option<&BTreeSet<Bytes>> {
         let set = self.by_lease.get(&id)?;
         (set.commit <= commit).then_some(&set.keys)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A list of several chunks must not mix two commits.
+    #[test]
+    fn a_lease_that_has_changed_since_a_list_began_is_withheld() {
+        let attach = |attachments: &Attachments| {
+            attachments.change(7, |keys| keys.insert("a".into()));
+        };
+        let grant_again = |attachments: &Attachments| {
+            attachments.remove_lease(7);
+            attachments.add_lease(7);
+        };
+        for change in [attach, grant_again] {
+            let attachments = Attachments::default();
+            attachments.add_lease(7);
+            attachments.mark_committed();
+            let began = attachments.read().commits();
+            assert!(attachments.read().unchanged_since(began, 7).is_some());
+
+            change(&attachments);
+            attachments.mark_committed();
+            assert!(attachments.read().unchanged_since(began, 7).is_none());
+            assert!(attachments.read().committed(7).is_some());
+        }
     }
 }
