@@ -205,8 +205,9 @@ mod tests {
         let mut receiver = open_at(&ours, 3);
         let before = receiver.store.view().unwrap();
         receiver.install_snapshot(&copy, (9, 1).into()).unwrap();
-        let after = receiver.store.view().unwrap();
-        assert_eq!((before.revision(), after.revision()), (1, 2));
+        assert_eq!(before.revision(), 1);
+        let view_again = || assert_eq!(receiver.store.view().unwrap().revision(), 2);
+        assert_eq!(crate::state::storage::rows_touched(view_again), 0);
     }
 
     #[test]

@@ -105,12 +105,12 @@ fn write_value(
         },
         Kind::Message(descriptor) => write(&descriptor, content()?, style, text)?,
         Kind::Bytes => append_base64(text, content()?),
+        Kind::String if is_gateway => {
+            serde_json::to_writer(text, &String::from_utf8_lossy(content()?))?;
+        }
         Kind::String => {
             let string = serde_json::to_string(&String::from_utf8_lossy(content()?))?;
-            match style {
-                Style::Gateway => write!(text, "{string}")?,
-                Style::Etcdctl => write!(text, "{}", escape_controls(&string))?,
-            }
+            text.extend_from_slice(escape_controls(&string).as_bytes());
         }
         _ => return Err(invalid()),
     }

@@ -9,7 +9,7 @@
 //!
 //! The first pass is left out if most of the previous changed keys had changed several times. A pass
 //! ignores a row that is missing. Any walk that the passes have not ended is finished when its key is
-//! taken, and that reports a compaction or a corruption.
+//! taken, and that fails if a row that it needs is missing.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -270,7 +270,8 @@ fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Range<usize> {
     start..buffer.len()
 }
 
-/// This assumes that the revisions before `later` have no further changes.
+/// This assumes that the revisions before `later` have no further changes. After a large command has
+/// failed, an iterator also steps over its erased rows, until they are flushed.
 fn may_be_near(earlier: Revision, later: Revision) -> bool {
     let rows = if earlier.main == later.main {
         u64::from(later.sub - earlier.sub)

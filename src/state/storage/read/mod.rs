@@ -101,7 +101,7 @@ impl Snapshot {
         self.columns().get(column, key)
     }
 
-    /// Two snapshots of one generation have the same rows if this number is the same.
+    /// If two snapshots of one generation have the same number, no write came between them.
     pub(crate) fn sequence(&self) -> u64 {
         self.snapshot.sequence_number()
     }
