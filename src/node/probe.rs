@@ -13,6 +13,7 @@ use crate::metrics;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType, Member, RangeRequest};
 use crate::state::machine::Published;
 use crate::state::mvcc::{ReadError, Store};
+use crate::state::storage::if_cached;
 
 pub(super) struct Probe {
     pub(super) consensus: Consensus,
@@ -56,6 +57,10 @@ impl web::MemberProbe for Probe {
                 passed = self.consensus.read_barrier() => passed,
             };
             passed.map_err(status::text)?;
+            if let Some(outcome) = if_cached(|| self.read_local()) {
+                return outcome;
+            }
+
             let store = self.store.clone();
             let read = tasks::spawn_blocking(move || read_any_key(&store));
             read.await.map_err(|error| error.to_string())?
@@ -109,5 +114,54 @@ fn read_any_key(store: &Store) -> Result<(), String> {
         // The check `data_corruption` reports this. A restart by the liveness probe would not help.
         Err(ReadError::Storage(error)) if error.is_damage() => Ok(()),
         outcome => outcome.map(drop).map_err(|error| error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::sync_channel;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::api::web::MemberProbe as _;
+    use crate::node::Node;
+    use crate::node::tests::config;
+
+    #[test]
+    fn a_health_check_of_cached_data_needs_no_thread_of_the_pool() {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let node = runtime.block_on(Node::start(config(dir.path(), "")));
+        let node = node.unwrap();
+        let probe = Probe {
+            consensus: node.consensus.clone(),
+            store: node.store.clone(),
+            published: node.published.clone(),
+            cluster_id: 0,
+            member_id: node.member_id,
+        };
+        // After this flush, no other one empties the caches.
+        node.engine.flush().unwrap();
+        while if_cached(|| probe.read_local()).is_none() {
+            probe.read_local().unwrap();
+        }
+
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let busy = builder
+            .max_blocking_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
+        let (end, has_ended) = sync_channel::<()>(1);
+        busy.spawn_blocking(move || has_ended.recv());
+        let checked = busy.block_on(async {
+            // A generous timeout that only keeps the test from hanging.
+            tokio::time::timeout(Duration::from_secs(60), probe.read_linearizable()).await
+        });
+        assert_eq!(checked, Ok(Ok(())));
+
+        drop(end);
+        drop(probe);
+        runtime.block_on(node.stop());
     }
 }
