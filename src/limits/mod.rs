@@ -1,7 +1,7 @@
 //! The host's limits, and how every layer reports that it has reached a limit.
 //!
 //! `cgroup` reads a container's limits, and `threads` sizes the pools for them. `tasks` starts
-//! work in these pools.
+//! work in these pools, and `shared_timer` lets periodic work wake them seldom.
 //! `overload` names the reasons for "too many requests", and `log_limit` keeps a repeated warning
 //! from flooding the log. `large_requests` logs a request that is too large. The gauges of the
 //! memory budgets are in [`crate::metrics`].
@@ -10,6 +10,7 @@ pub(crate) mod cgroup;
 mod large_requests;
 mod log_limit;
 mod overload;
+pub(crate) mod shared_timer;
 pub(crate) mod tasks;
 pub(crate) mod threads;
 

@@ -15,8 +15,8 @@
 use std::time::Duration;
 
 use thiserror::Error;
+use tokio::time::{MissedTickBehavior, interval};
 
-use super::Rounds;
 use super::comparison::compare;
 pub(crate) use super::hashes::Subject;
 use super::hashes::{Answer, ask_others, own_hash};
@@ -40,11 +40,16 @@ pub(crate) enum Mismatch {
 }
 
 /// Runs until consensus stops.
-pub(crate) async fn run(consensus: Consensus, subject: Subject, interval: Duration) {
-    let mut rounds = Rounds::every(interval);
+pub(crate) async fn run(consensus: Consensus, subject: Subject, period: Duration) {
+    let mut rounds = interval(period);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Skip the first tick, which fires immediately.
-    rounds.next(&consensus).await;
-    while rounds.next(&consensus).await {
+    rounds.tick().await;
+    loop {
+        tokio::select! {
+            _ = rounds.tick() => {}
+            () = consensus.stopped() => return,
+        }
         if !consensus.status().is_leader {
             continue;
         }

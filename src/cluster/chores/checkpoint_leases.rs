@@ -2,32 +2,30 @@
 //!
 //! Without checkpoints, a new leader restarts every lease with its full TTL, so an abandoned lease
 //! can last hours longer (LEA-30, LEA-32). A lease is due for a checkpoint five minutes after its
-//! last renewal or checkpoint. The constants below come from etcd's `lease/lessor.go`, although
-//! etcd has checkpoints off by default.
+//! last renewal or checkpoint. etcd has checkpoints off by default.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::Rounds;
 use super::expire_leases::counting_term;
+use super::next_round;
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::state::lease::Lessor;
 use crate::state::machine::CommandError;
 use crate::state::machine::command::{LeaseCheckpoint, LeaseCheckpoints};
 
 /// How often to look for leases that are due.
-const INTERVAL: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Limits a command to about 20 KB.
 const LEASES_PER_COMMAND: usize = 1000;
 
 /// Allows 16,000 checkpoints a second, or nearly five million leases every five minutes.
-const COMMANDS_PER_ROUND: usize = 8;
+const COMMANDS_PER_ROUND: usize = 16;
 
 /// Runs until consensus stops. Start it when clients are served, because it starts the countdowns.
 pub(crate) async fn run(consensus: Consensus, lessor: Arc<Lessor>) {
-    let mut rounds = Rounds::every(INTERVAL);
-    while rounds.next(&consensus).await {
+    while next_round(&consensus, INTERVAL).await {
         for _ in 0..COMMANDS_PER_ROUND {
             let Some(term) = counting_term(&consensus, &lessor, Instant::now()) else {
                 break;

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Rounds;
+use super::next_round;
 use crate::cluster::consensus::Consensus;
 use crate::cluster::peers::Peers;
 use crate::formats::snapshot::parse_version;
@@ -25,10 +25,9 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs until consensus stops.
 pub(crate) async fn run(consensus: Consensus, peers: Peers, published: Arc<Published>) {
-    let mut rounds = Rounds::every(INTERVAL);
     // The term in which this member last proposed a version.
     let mut proposed_in = 0;
-    while rounds.next(&consensus).await {
+    while next_round(&consensus, INTERVAL).await {
         let status = consensus.status();
         if !status.is_leader || published.is_stele_only() {
             continue;

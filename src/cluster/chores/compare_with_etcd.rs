@@ -19,6 +19,7 @@ use thiserror::Error;
 use tracing::{error, info, warn};
 
 use super::hashes::{Subject, ask_others, own_hash};
+use super::next_round;
 use crate::cluster::consensus::Consensus;
 use crate::state::machine::EtcdAuth;
 use crate::state::machine::release::HASHES_EMPTY_STORE;
@@ -73,8 +74,14 @@ pub(crate) async fn run(consensus: Consensus, subject: Subject) -> Option<Diverg
             () = tokio::time::sleep(pause) => {}
             () = consensus.stopped() => return None,
         }
+        while !subject.is_beside_etcd() {
+            if !next_round(&consensus, SHORT_PAUSE).await {
+                return None;
+            }
+        }
+
         pause = SHORT_PAUSE;
-        if !subject.is_beside_etcd() || consensus.read_barrier().await.is_err() {
+        if consensus.read_barrier().await.is_err() {
             continue;
         }
         let began = Instant::now();

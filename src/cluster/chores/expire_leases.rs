@@ -14,10 +14,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::sleep_until;
 
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::limits::LogLimit;
+use crate::limits::shared_timer::next_round;
 use crate::metrics;
 use crate::state::lease::Lessor;
 use crate::state::machine::CommandError;
@@ -54,7 +55,7 @@ async fn keep_revoking(consensus: &Consensus, lessor: &Lessor) -> ! {
     loop {
         let now = Instant::now();
         let Some(term) = counting_term(consensus, lessor, now) else {
-            sleep(MAX_SLEEP).await;
+            next_round(MAX_SLEEP).await;
             continue;
         };
 
@@ -73,7 +74,12 @@ async fn keep_revoking(consensus: &Consensus, lessor: &Lessor) -> ! {
             lessor.next_deadline(),
             published.has_etcd(),
         );
-        sleep_until((now + pause).into()).await;
+        if batch.is_empty() && pause == MAX_SLEEP {
+            // No lease ends before that round.
+            next_round(MAX_SLEEP).await;
+        } else {
+            sleep_until((now + pause).into()).await;
+        }
     }
 }
 
@@ -143,6 +149,7 @@ mod tests {
     use std::path::Path;
 
     use bytes::Bytes;
+    use tokio::time::sleep;
 
     use super::*;
     use crate::cluster::consensus;

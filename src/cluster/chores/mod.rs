@@ -16,26 +16,13 @@ pub(crate) mod promote_learners;
 
 use std::time::Duration;
 
-use tokio::time::{Interval, MissedTickBehavior};
-
 use crate::cluster::consensus::Consensus;
+use crate::limits::shared_timer;
 
-/// A chore's timer. Ticks missed during a slow round do not fire in a burst afterwards.
-struct Rounds(Interval);
-
-impl Rounds {
-    /// The first tick fires immediately.
-    fn every(interval: Duration) -> Rounds {
-        let mut rounds = tokio::time::interval(interval);
-        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Rounds(rounds)
-    }
-
-    /// Waits for the next tick. Returns false once consensus has stopped.
-    async fn next(&mut self, consensus: &Consensus) -> bool {
-        tokio::select! {
-            _ = self.0.tick() => true,
-            () = consensus.stopped() => false,
-        }
+/// Waits for the [next round](shared_timer::next_round). Returns false once consensus has stopped.
+async fn next_round(consensus: &Consensus, period: Duration) -> bool {
+    tokio::select! {
+        () = shared_timer::next_round(period) => true,
+        () = consensus.stopped() => false,
     }
 }

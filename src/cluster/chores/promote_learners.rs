@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Rounds;
+use super::next_round;
 use crate::cluster::consensus::Consensus;
 use crate::state::machine::Published;
 
@@ -22,8 +22,7 @@ pub(crate) async fn run<Promoting>(
 ) where
     Promoting: Future<Output = bool>,
 {
-    let mut rounds = Rounds::every(INTERVAL);
-    while rounds.next(&consensus).await {
+    while next_round(&consensus, INTERVAL).await {
         if !consensus.status().is_leader {
             continue;
         }

@@ -8,6 +8,7 @@ use tracing::warn;
 
 use super::cleanup::after_earlier_reads;
 use super::limit::AnyError;
+use crate::limits::shared_timer::next_round;
 use crate::limits::tasks;
 use crate::metrics;
 use crate::state::mvcc::Store;
@@ -33,7 +34,7 @@ async fn repeat<F: Future<Output = Result<bool, AnyError>>>(work: impl Fn() -> F
     loop {
         match work().await {
             Ok(true) => {}
-            Ok(false) => sleep(CHECK_INTERVAL).await,
+            Ok(false) => next_round(CHECK_INTERVAL).await,
             Err(error) => {
                 warn!(%error, "failed to free the space of deleted values or small files, will retry");
                 sleep(RETRY_PAUSE).await;

@@ -17,6 +17,7 @@ use super::forecast::Forecast;
 use super::gauge::{DiskGauge, DiskLevel, LogAction, Unflushed};
 use super::limit::{SpaceOutlook, StoreLimit};
 use super::rules::{CompactWhenFull, Fill, Measured, SpaceDecision, decide};
+use crate::limits::shared_timer::next_round;
 use crate::limits::{LogLimit, tasks};
 use crate::metrics;
 use crate::state::storage::{DiskUse, RewriteError, SpaceReserve};
@@ -139,8 +140,13 @@ impl SpaceKeeper {
             metrics::STELE_SPACE_DISK_FREE_BYTES.set(free_bytes as f64);
             let is_near =
                 left_bytes < NEAR_BYTES / 2 || free_bytes < NEAR_BYTES || self.outlook.paces_puts;
+            let pause = if is_near {
+                tokio::time::sleep(SHORT_INTERVAL)
+            } else {
+                next_round(LONG_INTERVAL)
+            };
             tokio::select! {
-                () = tokio::time::sleep(if is_near { SHORT_INTERVAL } else { LONG_INTERVAL }) => {}
+                () = pause => {}
                 Some(ended) = self.discarding.join_next() => {
                     let revision = ended.expect("a compaction does not panic");
                     self.discarded_revision = revision.unwrap_or(self.discarded_revision);

@@ -7,6 +7,7 @@ use tracing::{debug, warn};
 
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::config::Config;
+use crate::limits::shared_timer::next_round;
 use crate::metrics;
 use crate::proto::etcdserverpb::Member;
 use crate::state::machine::version::Version;
@@ -114,7 +115,7 @@ pub(super) async fn after_upgrades(
                 Err(error) => debug!(%error, "cannot publish this member's version, will retry"),
             }
         }
-        tokio::time::sleep(VERSIONS_INTERVAL).await;
+        next_round(VERSIONS_INTERVAL).await;
     }
 }
 

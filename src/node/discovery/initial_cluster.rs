@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::time::sleep;
 use tracing::warn;
 
 use crate::archive::ArchiveOwner;
 use crate::config::Config;
+use crate::limits::shared_timer::next_round;
 use crate::limits::tasks;
 use crate::net::Url;
 use crate::proto::etcdserverpb::Member;
@@ -46,7 +46,7 @@ pub(in crate::node) async fn watch(config: Config, own_id: u64, published: Arc<P
     let mut changed_at = Instant::now();
     let mut due = SETTLE_TIME;
     loop {
-        sleep(POLL).await;
+        next_round(POLL).await;
         if published.members() != members {
             members = published.members();
             changed_at = Instant::now();

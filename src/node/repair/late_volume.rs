@@ -6,10 +6,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tokio::time::sleep;
 use tracing::error;
 
 use super::blocking;
+use crate::limits::shared_timer::next_round;
 use crate::metrics;
 use crate::state::storage::data_dir::DirLocation;
 
@@ -40,7 +40,7 @@ pub(in crate::node) async fn watch(location: DirLocation) {
         );
 
         while replaced_path(&location).await.is_some() {
-            sleep(CHECK_INTERVAL).await;
+            next_round(CHECK_INTERVAL).await;
         }
     }
 }
@@ -50,7 +50,7 @@ async fn until_replaced(location: &DirLocation) -> PathBuf {
         if let Some(path) = replaced_path(location).await {
             return path;
         }
-        sleep(CHECK_INTERVAL).await;
+        next_round(CHECK_INTERVAL).await;
     }
 }
 
