@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::auto::admitting::Admitter;
@@ -30,7 +31,7 @@ use crate::logging::AuditLog;
 use crate::state::auth::{Passwords, Tokens};
 use crate::state::lease::Lessor;
 use crate::state::machine::members::Identity;
-use crate::state::machine::{Effects, Published};
+use crate::state::machine::{Effects, HistoryId, Published};
 use crate::state::mvcc::Store;
 use crate::state::storage::Engine;
 use crate::state::storage::data_dir::{DataDir, DirLocation};
@@ -46,6 +47,8 @@ pub(super) struct RunningMember {
     pub(super) store: Store,
     pub(super) limit: Arc<StoreLimit>,
     pub(super) published: Arc<Published>,
+    /// Notified when the member list or the history id has changed. It has one waiter.
+    pub(super) cluster_changed: Arc<Notify>,
     pub(super) hub: Arc<Hub>,
     pub(super) lessor: Arc<Lessor>,
     pub(super) tokens: Arc<Tokens>,
@@ -81,8 +84,11 @@ impl RunningMember {
         let lessor = Arc::new(lessor.with_heartbeat(config.heartbeat));
 
         let tokens = Arc::new(Tokens::new(settings::tokens(config)?));
-        let listeners = CommitListeners {
+        let cluster_changed = Arc::new(Notify::new());
+        let mut listeners = CommitListeners {
             published: published.clone(),
+            history_id: published.history_id(),
+            cluster_changed: cluster_changed.clone(),
             hub: hub.clone(),
             lessor: lessor.clone(),
             tokens: tokens.clone(),
@@ -152,6 +158,7 @@ impl RunningMember {
             engine,
             store,
             published,
+            cluster_changed,
             hub,
             lessor,
             tokens,
@@ -244,13 +251,16 @@ impl RunningMember {
 /// The components that are notified of each commit before its replies are sent.
 struct CommitListeners {
     published: Arc<Published>,
+    /// The history id at the last commit.
+    history_id: HistoryId,
+    cluster_changed: Arc<Notify>,
     hub: Arc<Hub>,
     lessor: Arc<Lessor>,
     tokens: Arc<Tokens>,
 }
 
 impl CommitListeners {
-    fn notify(&self, effects: &Effects) {
+    fn notify(&mut self, effects: &Effects) {
         // First suspend watchers that have lost their permission. Otherwise they could read events
         // from a newly installed snapshot.
         if effects.permissions_changed {
@@ -266,5 +276,11 @@ impl CommitListeners {
         }
         self.tokens.follow(&effects.tokens, effects.applied_index);
         self.hub.publish(&effects.events);
+
+        let history_id = self.published.history_id();
+        if effects.members_changed || history_id != self.history_id {
+            self.history_id = history_id;
+            self.cluster_changed.notify_one();
+        }
     }
 }

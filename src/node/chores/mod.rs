@@ -156,7 +156,8 @@ fn spawn_repair_chores(
         running.spawn(scrub::run(data.clone(), member.store.clone(), scrub_period).boxed());
         running.spawn(comparing::run(data.clone(), member.subject(), stop, scrub_period).boxed());
     }
-    running.spawn(records::record_peers(data.clone()).boxed());
+    let cluster_changed = member.cluster_changed.clone();
+    running.spawn(records::record_peers(data.clone(), cluster_changed).boxed());
     containing::update_quarantine(&data);
     running.spawn(containing::run(data.clone()).boxed());
     running.spawn(histories::run(data.clone()).boxed());

@@ -1,8 +1,10 @@
 //! What a member records for its repairs: who its peers are, and when it has repaired itself.
 
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 use tracing::warn;
 
 use super::{MemberData, POLL_INTERVAL, WaitLogLimit};
@@ -39,7 +41,7 @@ impl KnownPeers {
 }
 
 /// Keeps [`KnownPeers`] up to date.
-pub(in crate::node) async fn record_peers(member: MemberData) {
+pub(in crate::node) async fn record_peers(member: MemberData, cluster_changed: Arc<Notify>) {
     let mut recorded = member
         .blocking(|member| KnownPeers::read(&member.markers))
         .await;
@@ -51,19 +53,21 @@ pub(in crate::node) async fn record_peers(member: MemberData) {
             peers: member.peers(),
             history_id: member.published.history_id(),
         };
-        if recorded.as_ref() != Some(&known) {
-            let text = serde_json::to_string(&known).expect("members are plain data");
-            match member
-                .blocking(move |member| member.markers.write(MarkerFile::Peers, &text))
-                .await
-            {
-                Ok(()) => recorded = Some(known),
-                Err(error) if log_limit.is_due() => {
-                    warn!(%error, "cannot write member/snap/peers");
-                }
-                Err(_) => {}
-            }
+        if recorded.as_ref() == Some(&known) {
+            cluster_changed.notified().await;
+            continue;
         }
+
+        let text = serde_json::to_string(&known).expect("members are plain data");
+        match member
+            .blocking(move |member| member.markers.write(MarkerFile::Peers, &text))
+            .await
+        {
+            Ok(()) => recorded = Some(known),
+            Err(error) if log_limit.is_due() => warn!(%error, "cannot write member/snap/peers"),
+            Err(_) => {}
+        }
+        // A member that catches up passes through many member lists, and each write is synced.
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
+use super::records::KnownPeers;
 use crate::cluster::consensus::tests::fixture::{put, until};
 use crate::cluster::peers::PeerInquiry;
 use crate::cluster::peers::requests::{JoinRequest, MemberInfo, PeerRequest, PeerState};
@@ -100,6 +101,21 @@ async fn a_member_is_damaged_from_the_scrubs_finding_until_its_files_read_well()
 
     flip_bit(&blob);
     until("the end of the mark", || engine.damage().is_none()).await;
+    source.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_history_id_and_a_later_peer_are_recorded() {
+    let source = Source::start("").await;
+    let markers = source.node.data_dir.markers();
+    let known = || KnownPeers::read(&markers);
+    let history_id = source.node.published.history_id();
+    let has_history_id = |known: KnownPeers| known.history_id == history_id;
+    until("the history id", || known().is_some_and(has_history_id)).await;
+
+    source.add_peer().await;
+    let has_peer = |known: KnownPeers| known.peers.len() == 1;
+    until("the peer", || known().is_some_and(has_peer)).await;
     source.node.stop().await;
 }
 
