@@ -358,6 +358,18 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.writes.are_all_persisted()
     }
 
+    /// Whether ticks have no effect until the next event: this member leads no peer, serves, and has
+    /// applied its whole log.
+    pub(in crate::cluster::consensus) fn needs_no_ticks(&self) -> bool {
+        self.node.store().applied_index() == self.node.raft.raft_log.last_index()
+            && self.is_leader()
+            && self.is_alone()
+            && self.is_persisted()
+            && !self.has_waiters()
+            && self.apply_lag.keeps_up()
+            && self.serving_state() == ServingState::default()
+    }
+
     /// Asserts the order of the log's indexes, in builds with debug assertions.
     fn check_indexes(&self) {
         let view = self.node.store();

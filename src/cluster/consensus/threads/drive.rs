@@ -16,6 +16,8 @@
 //! While a sole voter syncs its log, new proposals stay queued and wake no thread. They form the next
 //! group commit. A tick takes them all the same, so that they do not wait for a disk that hangs.
 //!
+//! An idle single member has no deadline, so its loop skips ticks. The next event brings them back.
+//!
 //! The loop never waits for the log writer or the apply thread, because they may be waiting for it.
 //! While the apply queue is full, committed entries stay in the log, and everything else goes on.
 //! While the log's queue is full, the replica takes no more entries. In both cases proposals
@@ -67,6 +69,9 @@ const FULL_QUEUE_RETRY: Duration = Duration::from_millis(1);
 /// their readers keep sharing rounds.
 const READ_ROUND_SPACING: Duration = Duration::from_millis(1);
 
+/// The time between two ticks while the replica needs none. They only refresh the log's metrics.
+const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(5);
+
 /// How long shutdown waits for the work in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -114,6 +119,8 @@ pub(in crate::cluster::consensus) struct Drive {
     next_read_round: Instant,
     last_tick: Instant,
     next_tick: Instant,
+    /// Whether the last tick found the replica idle. That tick has published its final state.
+    was_idle: bool,
     stop_deadline: Option<Instant>,
 }
 
@@ -125,6 +132,7 @@ impl Drive {
             next_read_round: now,
             last_tick: now,
             next_tick: now + parts.tick_interval,
+            was_idle: false,
             parts,
             may_block: false,
             has_few_processors: available_parallelism().is_ok_and(|n| n.get() <= FEW_PROCESSORS),
@@ -190,9 +198,16 @@ impl Drive {
             Some(Instant::now() + FULL_QUEUE_RETRY)
         } else if self.parts.replica.has_delayed_readers() {
             Some(self.next_read_round.min(self.next_tick))
+        } else if self.may_skip_ticks() {
+            Some(self.next_tick.max(self.last_tick + IDLE_TICK_INTERVAL))
         } else {
             Some(self.next_tick)
         }
+    }
+
+    /// A loop that stops needs the next tick to notice that it is drained.
+    fn may_skip_ticks(&self) -> bool {
+        self.was_idle && self.stop_deadline.is_none() && self.parts.replica.needs_no_ticks()
     }
 
     pub(in crate::cluster::consensus) fn begin(&mut self) {
@@ -482,6 +497,7 @@ impl Drive {
         // timeout.
         self.next_tick = now + tick_interval;
         self.tick(is_late);
+        self.was_idle = self.parts.replica.needs_no_ticks();
     }
 
     pub(in crate::cluster::consensus) fn tick(&mut self, is_late: bool) {

@@ -32,6 +32,37 @@ fn a_sole_voter_with_a_learner_is_not_alone() {
 }
 
 #[test]
+fn only_an_idle_leader_without_peers_needs_no_ticks() {
+    let after_a_tick = |group: &mut Group| {
+        group.tick(1);
+        group.at(1).replica.needs_no_ticks()
+    };
+    assert!(!Group::new(1).at(1).replica.needs_no_ticks(), "no leader");
+    assert!(!after_a_tick(&mut Group::led(3)), "heartbeats");
+
+    let mut group = Group::led(1);
+    assert!(after_a_tick(&mut group));
+
+    group.at(1).is_disk_fast = false;
+    group.write(1);
+    assert!(!after_a_tick(&mut group), "a sync may hang");
+    group.at(1).is_disk_fast = true;
+    group.sync(1);
+    group.settle();
+    assert!(after_a_tick(&mut group));
+
+    group.at(1).stuck_at = Some(group.at(1).applied);
+    group.write(1);
+    assert!(!after_a_tick(&mut group), "an entry is not applied");
+    group.at(1).stuck_at = None;
+    assert!(after_a_tick(&mut group));
+
+    group.at(1).propose_conf(1, AddLearnerNode, 2);
+    group.settle();
+    assert!(!after_a_tick(&mut group), "a learner");
+}
+
+#[test]
 fn a_member_that_waits_for_its_disk_asks_for_no_empty_write() {
     let mut group = Group::led(3);
     group.at(1).is_disk_fast = false;
