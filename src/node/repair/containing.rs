@@ -45,10 +45,15 @@ async fn report(member: &MemberData) {
             (Some(_), None) => info!("this member is no longer damaged"),
             _ => {}
         }
+        let is_sound = damage.is_none();
         member.consensus.set_damage(damage);
         // A raft snapshot may have replaced a wrong store.
         update_quarantine(member);
+
         sleep(POLL_INTERVAL).await;
+        if is_sound {
+            member.until_in_trouble().await;
+        }
     }
 }
 
@@ -57,6 +62,10 @@ async fn defer_to_sound_voter(member: &MemberData) {
     let consensus = &member.consensus;
     let mut polls_to_wait = 0_u32;
     loop {
+        if polls_to_wait == 0 && !consensus.prefers_others() {
+            member.until_in_trouble().await;
+        }
+
         let applied = consensus.status().applied_index;
         sleep(POLL_INTERVAL).await;
         // A damaged log does not affect clients or followers.

@@ -39,7 +39,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -50,14 +50,19 @@ use crate::cluster::peers::requests::{MemberInfo, MemberReport, PeerState};
 use crate::cluster::peers::transfer::IncomingSnapshots;
 use crate::config::Config;
 use crate::formats::wal::Wal;
+use crate::limits::shared_timer::next_round;
 use crate::limits::{LogLimit, tasks};
 use crate::state::machine::Published;
 use crate::state::machine::members::Identity;
 use crate::state::storage::Engine;
 use crate::state::storage::data_dir::MarkerFiles;
 
-/// How often a member looks for a change. Asking the peers this often costs them little.
+/// How often a member in trouble looks for a change. Asking the peers this often costs them little.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often a sound member looks for damage that no event has announced, such as a mark among the
+/// files of an installed snapshot.
+const SOUND_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) const REPLACE_BY_HAND: &str =
     "remove this member and add it again with empty directories";
@@ -106,6 +111,23 @@ impl MemberData {
     pub(super) fn damage(&self) -> Option<String> {
         let failure = self.engine.damage().or_else(|| self.log.damage());
         failure.map(|failure| failure.text)
+    }
+
+    /// Resolves when the store or the log may be damaged, or the member is quarantined.
+    async fn until_in_trouble(&self) {
+        loop {
+            // Subscribe before the check, so that no finding is missed.
+            let in_store = self.engine.next_finding();
+            let is_outnumbered = self.is_outnumbered.load(Relaxed);
+            if self.engine.is_in_doubt() || self.log.damage().is_some() || is_outnumbered {
+                return;
+            }
+            tokio::select! {
+                () = in_store => {}
+                () = next_round(SOUND_POLL_INTERVAL) => {}
+                () = self.consensus.quarantined() => return,
+            }
+        }
     }
 
     pub(super) fn members(&self) -> Vec<MemberInfo> {

@@ -12,6 +12,7 @@ use arc_swap::{ArcSwap, Guard};
 use fail::fail_point;
 use parking_lot::{Mutex, MutexGuard};
 use rocksdb::WriteOptions;
+use tokio::sync::futures::Notified;
 
 use super::data_dir::{StateDirs, remove_dir};
 use super::disk::{DiskBudget, SPARE_BYTES, SpaceReserve};
@@ -411,6 +412,19 @@ impl Engine {
     pub fn close(&self) {
         self.present().db.cancel_all_background_work(true);
         *self.compacting.lock() = true;
+    }
+
+    /// Resolves if, after this call, a read fails in a way that may show damage, or the state is
+    /// [suspected](Engine::suspect) or [found wrong](Engine::mark_wrong).
+    pub(crate) fn next_finding(&self) -> Notified<'_> {
+        self.memory.findings.notified()
+    }
+
+    /// Whether the state is damaged, or waits for a verification.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.is_suspected.load(Ordering::Relaxed)
+            || self.last_failed_read().is_some()
+            || self.wrong_data().is_some()
     }
 
     /// Whether a write or a flush has failed on a full disk.

@@ -8,6 +8,7 @@ use rocksdb::{
     LruCacheOptions, Options, WriteBufferManager,
 };
 use rustix::process::{Resource, getrlimit};
+use tokio::sync::Notify;
 
 use super::Column;
 use super::disk::SpaceReserve;
@@ -92,6 +93,8 @@ pub(super) struct Memory {
     pub(super) flush_gate: Arc<FlushGate>,
     /// Whether a flush has passed the gate, and has not completed.
     pub(super) is_flushing: Arc<AtomicBool>,
+    /// See `Engine::next_finding`.
+    pub(super) findings: Arc<Notify>,
 }
 
 impl Memory {
@@ -114,6 +117,7 @@ impl Memory {
             reserve: Arc::default(),
             flush_gate: Arc::default(),
             is_flushing: Arc::default(),
+            findings: Arc::default(),
         }
     }
 

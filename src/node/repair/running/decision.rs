@@ -25,6 +25,12 @@ pub(in crate::node) struct Failures {
     pub(in crate::node) is_below_late_volume: bool,
 }
 
+impl Failures {
+    pub(super) fn is_empty(self) -> bool {
+        self.store.is_none() && self.log.is_none()
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::node) enum RepairAction {
     Wait,

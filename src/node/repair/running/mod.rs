@@ -83,6 +83,7 @@ impl Repairer {
 
             let failures = self.failures().await;
             match self.rules.decide(failures, Instant::now()) {
+                RepairAction::Wait if failures.is_empty() => self.member.until_in_trouble().await,
                 RepairAction::Wait => {}
                 RepairAction::Verify => self.verify(failures).await,
                 repair => match self.repair(repair).await.map_err(|error| error.to_string()) {
