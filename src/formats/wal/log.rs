@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState};
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
 use super::disk::Directory;
 use super::error::WalError;
@@ -65,6 +67,7 @@ pub struct Wal {
     /// Never locked during I/O.
     durable: Mutex<Durable>,
     spares: Spares,
+    findings: Notify,
 }
 
 /// The log as of the last completed write.
@@ -170,6 +173,7 @@ impl Wal {
             writer: Mutex::new(Some(writer)),
             durable: Mutex::new(durable),
             spares: Spares::default(),
+            findings: Notify::new(),
         }
     }
 
@@ -296,6 +300,11 @@ impl Wal {
         durable.damage_of(durable.ids[0]).cloned()
     }
 
+    /// Resolves if [damage](Wal::damage) is found after this call.
+    pub(crate) fn next_finding(&self) -> Notified<'_> {
+        self.findings.notified()
+    }
+
     /// Reads all segments, and notes any [damage](Wal::damage). Returns only other errors.
     /// If all are sound, an earlier I/O error no longer counts as damage.
     pub(crate) fn verify(&self) -> Result<(), WalError> {
@@ -348,6 +357,7 @@ impl Wal {
             && durable.damage_of(first).is_none()
         {
             durable.damage = Some((error.failure(), durable.last.id.sequence));
+            self.findings.notify_waiters();
         }
     }
 

@@ -118,12 +118,14 @@ impl MemberData {
         loop {
             // Subscribe before the check, so that no finding is missed.
             let in_store = self.engine.next_finding();
+            let in_log = self.log.next_finding();
             let is_outnumbered = self.is_outnumbered.load(Relaxed);
             if self.engine.is_in_doubt() || self.log.damage().is_some() || is_outnumbered {
                 return;
             }
             tokio::select! {
                 () = in_store => {}
+                () = in_log => {}
                 () = next_round(SOUND_POLL_INTERVAL) => {}
                 () = self.consensus.quarantined() => return,
             }

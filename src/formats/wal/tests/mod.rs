@@ -451,7 +451,9 @@ fn an_open_log_finds_damage_and_leaves_it_behind() {
         wal.verify().unwrap();
         assert_eq!((wal.damage(), fixture.segments().len()), (None, 2));
         damage(&fixture.segments()[position]).unwrap();
+        let finding = wal.next_finding();
         wal.verify().unwrap();
+        assert!(futures_util::FutureExt::now_or_never(finding).is_some());
         wal.persist(None, &entries(71..73, 2), None).unwrap();
         assert!(wal.damage().is_some());
         wal.trim(71);

@@ -6,8 +6,10 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::state::storage::{DiskFailure, FailureKind, StorageError};
 
@@ -18,6 +20,8 @@ const FILE: &str = "DAMAGED";
 pub(crate) struct DamageMark {
     file: Option<PathBuf>,
     last: Mutex<Option<FailedRead>>,
+    /// Notified of each recorded failure.
+    pub(super) findings: Arc<Notify>,
 }
 
 #[derive(Clone)]
@@ -43,6 +47,7 @@ impl DamageMark {
         DamageMark {
             file: Some(file),
             last: Mutex::new(last),
+            findings: Arc::default(),
         }
     }
 
@@ -71,6 +76,7 @@ impl DamageMark {
             is_damage,
         });
         drop(last);
+        self.findings.notify_waiters();
         if is_damage
             && !was_marked
             && let Some(file) = &self.file
@@ -116,6 +122,28 @@ mod tests {
             assert_eq!(DamageMark::of(dir.path()).get(), mark.get());
             mark.clear().unwrap();
         }
+    }
+
+    #[test]
+    fn a_failed_read_and_a_suspicion_wake_those_who_wait_for_a_finding() {
+        use futures_util::FutureExt as _;
+
+        let dir = tempfile::tempdir().unwrap();
+        let engine = crate::state::storage::tests::open(dir.path());
+        assert!(engine.next_finding().now_or_never().is_none());
+
+        let finding = engine.next_finding();
+        engine.suspect();
+        assert!(finding.now_or_never().is_some());
+        assert!(engine.is_in_doubt());
+        assert!(engine.take_suspicion());
+        assert!(!engine.is_in_doubt());
+
+        let finding = engine.next_finding();
+        let failure = StorageError::files(dir.path(), &rustix::io::Errno::IO.into());
+        engine.generation().damage.note(failure);
+        assert!(finding.now_or_never().is_some());
+        assert!(engine.is_in_doubt());
     }
 
     #[test]

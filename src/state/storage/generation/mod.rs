@@ -125,6 +125,7 @@ impl Generation {
         let db = DB::open_cf_descriptors(&database, dir, columns)?;
         let mut generation = Generation::new(db, trash, last_dead_log_key)?;
         generation.damage = DamageMark::of(dir);
+        generation.damage.findings.clone_from(&memory.findings);
         if let Some(free_bytes) = scarce_bytes {
             generation.merges.lock().paused = PAUSABLE.to_vec();
             generation.fit_merges(free_bytes)?;

@@ -51,6 +51,7 @@ impl Engine {
     pub fn mark_wrong(&self, wrong: WrongData) -> Result<(), StorageError> {
         let generation = self.generation();
         *generation.wrong_data.lock() = Some(wrong.clone());
+        self.memory.findings.notify_waiters();
         wrong.write(generation.db.path())
     }
 
@@ -74,6 +75,7 @@ impl Engine {
     /// Asks for [`Engine::verify`]: a copy of the state was damaged, perhaps only on its way.
     pub(crate) fn suspect(&self) {
         self.is_suspected.store(true, Relaxed);
+        self.memory.findings.notify_waiters();
     }
 
     pub(crate) fn take_suspicion(&self) -> bool {
