@@ -71,8 +71,12 @@ repair := $(real_servers) $(own_mounts) $(cargo_test) --test robustness -- --ign
 scale := STELE_SCALE_CASES='$(OPTIONS)' STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
     $(cargo_test) --test scale -- --ignored --nocapture
 load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
-kubeload_go := "$$(scripts/install-go.sh)/go" -C benches/kubernetes
-rows_go := "$$(scripts/install-go.sh)/go" -C benches/rows
+benches_go := "$$(scripts/install-go.sh)/go" -C benches
+# $(call benchmark,PROGRAM,RESULTS) runs a program of `benchmarks`, with that folder for its results.
+benchmark = STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) $(3) \
+    '$(target)/bench/bin/$(1)' --data '$(target)/bench' --out '$(target)/bench/$(2)'
+# As a third argument of `benchmark`, this lets the program delay packets.
+own_network := unshare --net $$([[ $$EUID == 0 ]] || echo --map-root-user)
 # k8s.io/apiserver v0.38.0 needs this Go.
 kubernetes_go := GOTOOLCHAIN=go1.27.3
 # A binary needs libraries as new as those of the machine that built it. A release's binary is
@@ -438,75 +442,65 @@ upgrade: prerequisites ## a rolling upgrade from the former release, which is bu
 	STELE_FORMER_BINARY=$$former $(cargo_test) --test formats --test archive -- --ignored --nocapture upgrade::
 
 .PHONY: bench
-bench: $(chosen_server) etcd ## a load on etcd, on stele and on a server that stores nothing, side by side: under an hour
+bench: $(chosen_server) etcd ## the highest rates of gets and puts on etcd and stele, with a light client; OPTIONS=--help
 	$(load) -- $(OPTIONS)
 
 .PHONY: bench-quick
-bench-quick: $(chosen_server) etcd ## etcd and stele side by side, with small data and short rounds: under 10 minutes
-	$(load) -- --quick
-
-.PHONY: bench-scale
-bench-scale: $(chosen_server) etcd ## memory, lists and restarts with ten million keys
-	$(load) -- --scale
+bench-quick: $(chosen_server) etcd ## gets and puts on etcd and stele, with small data and short rounds
+	$(load) -- --quick $(OPTIONS)
 
 .PHONY: bench-cluster
-bench-cluster: $(chosen_server) etcd ## three members of etcd and of stele: puts, gets, a new member
-	$(load) -- --cluster
+bench-cluster: $(chosen_server) etcd ## like `bench`, on three members, and with swaps at saturation
+	$(load) -- --cluster $(OPTIONS)
+
+.PHONY: benchmarks
+benchmarks:
+	$(benches_go) build -o '$(abspath $(target))/bench/bin/' ./...
 
 .PHONY: bench-rows
-bench-rows: $(chosen_server) etcd ## stele's share of etcd's costs in about 100 kinds of ordinary work: 35 minutes; OPTIONS=--help
-	$(rows_go) build -o '$(abspath $(target))/bench/rows-tool' .
-	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
-	    '$(target)/bench/rows-tool' --data '$(target)/bench' --out '$(target)/bench/rows' $(OPTIONS)
+bench-rows: $(chosen_server) etcd benchmarks ## stele's share of etcd's costs in about 100 kinds of ordinary work: over 35 minutes; OPTIONS=--help
+	$(call benchmark,rows,rows) $(OPTIONS)
+
+.PHONY: bench-scale
+bench-scale: $(chosen_server) etcd benchmarks ## the rows' gets, counts, short lists and restart, with ten million keys
+	$(call benchmark,rows,scale) --scale 100 --txn-ops 128 --runs 1 \
+	    --only '^list/(get|count|prefix)|^upkeep/stop-and-start' $(OPTIONS)
+
+.PHONY: bench-counts
+bench-counts: $(chosen_server) benchmarks ## the instructions, cache misses, allocations and copies of one get and one swap; OPTIONS=--help
+	@scripts/install-valgrind.sh
+	$(call benchmark,counts,counts) $(OPTIONS)
 
 .PHONY: bench-etcd
 bench-etcd: $(chosen_server) etcd ## etcd's own load generator on etcd and on stele: 15 minutes
 	scripts/etcd-benchmark.sh $(reference) $${STELE_BINARY:-$(server)}
 
 .PHONY: bench-kubernetes
-bench-kubernetes: $(chosen_server) etcd ## the load of a Kubernetes cluster on etcd and stele, over time: 5 minutes; OPTIONS=--help
-	@[[ -n "$${STELE_NOTHING_BINARY:-}" || '$(findstring nothing,$(OPTIONS))' == '' ]] || $(MAKE) nothing
-	$(kubeload_go) build -o '$(abspath $(target))/bench/kubeload' .
-	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
-	    STELE_NOTHING_BINARY=$${STELE_NOTHING_BINARY:-$(target)/bench/nothing} \
-	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/kubernetes' $(OPTIONS)
+bench-kubernetes: $(chosen_server) etcd benchmarks ## the load of a Kubernetes cluster on etcd and stele, over time: 5 minutes; OPTIONS=--help
+	$(call benchmark,kubernetes,kubernetes) $(OPTIONS)
 
 .PHONY: bench-large
-bench-large: $(chosen_server) ## three members with 30 GB: a snapshot, checks and a replacement under load; 25 minutes, 57 GB of disk
-	$(kubeload_go) build -o '$(abspath $(target))/bench/kubeload' .
-	STELE_BINARY=$${STELE_BINARY:-$(server)} \
-	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/large' --profile large --upkeep $(OPTIONS)
+bench-large: $(chosen_server) benchmarks ## three members with 30 GB: a snapshot, checks and a replacement under load; 25 minutes, 57 GB of disk
+	$(call benchmark,kubernetes,large) --profile large --upkeep $(OPTIONS)
 
 .PHONY: bench-conditions
-bench-conditions: $(chosen_server) etcd ## one slow disk, zones, regions and little CPU time, on etcd and stele: 17 minutes; OPTIONS=--help
-	$(kubeload_go) build -o '$(abspath $(target))/bench/kubeload' .
-	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) unshare --net $$([[ $$EUID == 0 ]] || echo --map-root-user) \
-	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/conditions' --conditions all $(OPTIONS)
+bench-conditions: $(chosen_server) etcd benchmarks ## one slow disk, zones, regions and little CPU time, on etcd and stele: 17 minutes; OPTIONS=--help
+	$(call benchmark,kubernetes,conditions,$(own_network)) --conditions all $(OPTIONS)
 
 .PHONY: bench-turns
-bench-turns: $(chosen_server) etcd ## races for one key on etcd, and on stele without and with turns: 6 minutes; OPTIONS=--help
-	$(kubeload_go) build -o '$(abspath $(target))/bench/kubeload' .
+bench-turns: $(chosen_server) etcd benchmarks ## races for one key on etcd, and on stele without and with turns: 6 minutes; OPTIONS=--help
 	apiserver=$$(CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/apiserver.sh); \
-	STELE_KUBE_APISERVER=$$apiserver STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
-	    unshare --net $$([[ $$EUID == 0 ]] || echo --map-root-user) \
-	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/turns' \
+	STELE_KUBE_APISERVER=$$apiserver $(call benchmark,kubernetes,turns,$(own_network)) \
 	    --conditions races --target etcd,stele,turns --duration 5s $(OPTIONS)
 
 .PHONY: bench-consistent-reads
 bench-consistent-reads: $(chosen_server) etcd ## gets and lists through Kubernetes' watch cache, on etcd and stele: 2 minutes; OPTIONS=--help
-	$(kubernetes_go) "$$(scripts/install-go.sh)/go" -C benches/kubernetes/cacher build -o '$(abspath $(target))/bench/cacher' .
-	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
-	    '$(target)/bench/cacher' --data '$(target)/bench' --out '$(target)/bench/consistent-reads' $(OPTIONS)
+	$(kubernetes_go) "$$(scripts/install-go.sh)/go" -C benches/kubernetes/cacher build -o '$(abspath $(target))/bench/bin/cacher' .
+	$(call benchmark,cacher,consistent-reads) $(OPTIONS)
 
 .PHONY: bench-apiserver
 bench-apiserver: $(chosen_server) etcd ## consistent lists through a real kube-apiserver, on etcd and stele: 3 minutes; OPTIONS=--help
 	@CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/control_plane/main.sh bench $(reference) $(OPTIONS)
-
-.PHONY: nothing
-nothing: prerequisites ## the benchmarks' server that stores nothing: bench/nothing in the target directory
-	built=$$($(cargo) bench $(cargo_flags) $(test_features) --bench load --no-run --message-format json-render-diagnostics | \
-	    sed -n 's/.*"executable":"\([^"]*\/load-[^"/]*\)".*/\1/p'); \
-	install -D "$$built" '$(target)/bench/nothing'
 
 .PHONY: kubernetes-samples
 kubernetes-samples: etcd ## record the values of `make bench-kubernetes` from a real kube-apiserver
@@ -520,12 +514,10 @@ kubernetes-samples: etcd ## record the values of `make bench-kubernetes` from a 
 lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts and workflows
 	scripts/lint-scripts.sh $(target)/tools
 	tests/clients/console/lint.sh $(target)/tools
-	"$$($(kubeload_go) env GOROOT)/bin/gofmt" -d benches/kubernetes benches/rows tests/clients/go/failover \
+	"$$($(benches_go) env GOROOT)/bin/gofmt" -d benches tests/clients/go/failover \
 	    tests/clients/kubernetes/storage tests/clients/generated examples/generated-client | diff /dev/null -
-	$(kubeload_go) vet . stele.dev/launcher
-	$(kubeload_go) test .
-	$(rows_go) vet .
-	$(rows_go) test .
+	$(benches_go) vet ./...
+	$(benches_go) test ./...
 	$(failover_go) vet ./...
 	$(failover_go) test .
 	cargo fmt --check

@@ -7,11 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"syscall"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"stele.dev/benches/launcher"
 )
 
 type afterwards struct {
@@ -31,23 +31,23 @@ func measureAfterwards(ctx context.Context, c *cluster, acknowledged int64, isCo
 		return nil, err
 	}
 	if isCold {
-		if err := errors.Join(c.syncFiles(), c.evict()); err != nil {
+		if err := errors.Join(c.SyncFiles(), c.Evict()); err != nil {
 			return nil, err
 		}
 	}
 	begun := time.Now()
-	if err := c.start(ctx); err != nil {
+	if err := c.Start(ctx); err != nil {
 		return nil, err
 	}
 	a.RestartSeconds = time.Since(begun).Seconds()
-	revision, err := c.awaitGet(ctx, 0, 0)
+	revision, err := c.AwaitGet(ctx, 0, 0)
 	if err != nil {
 		return nil, err
 	}
 	if revision < acknowledged {
 		return nil, fmt.Errorf("revision %d was acknowledged, but after kill -9 the store has %d", acknowledged, revision)
 	}
-	client, err := c.connect(ctx, 0)
+	client, err := c.Connect(ctx, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -82,39 +82,16 @@ func discardSnapshot(ctx context.Context, client *clientv3.Client) (int64, error
 }
 
 func (a *afterwards) join(ctx context.Context, c *cluster, client *clientv3.Client, revision int64) error {
-	joiner := c.size
-	added, err := c.addLearner(ctx, client)
+	id, err := c.AddLearner(ctx, client)
 	if err != nil {
 		return err
 	}
 	begun := time.Now()
-	if err := c.spawn(joiner, c.size+1, "existing"); err != nil {
-		return err
-	}
-	if _, err := c.awaitGet(ctx, joiner, revision, clientv3.WithSerializable()); err != nil {
+	if err := c.StartLearner(ctx, revision); err != nil {
 		return err
 	}
 	a.JoinSeconds = time.Since(begun).Seconds()
-	if err := errors.Join(c.Stop(joiner, syscall.SIGKILL), os.RemoveAll(c.dataDir(joiner))); err != nil {
-		return err
-	}
-	_, err = client.MemberRemove(ctx, added.Member.ID)
-	return err
-}
-
-// addLearner announces one more member, but does not start it.
-func (c *cluster) addLearner(ctx context.Context, client *clientv3.Client) (*clientv3.MemberAddResponse, error) {
-	var added *clientv3.MemberAddResponse
-	// A cluster refuses new members until its own have been connected for five seconds.
-	err := retry(ctx, callTimeout, func(ctx context.Context) (err error) {
-		added, err = client.MemberAddAsLearner(ctx, []string{c.url(c.peerAddress(c.size))})
-		return err
-	})
-	// The learner may ask any member for the list, so each must have applied the change.
-	for member := 0; member < c.size && err == nil; member++ {
-		_, err = c.awaitGet(ctx, member, 0)
-	}
-	return added, err
+	return c.RemoveLearner(ctx, client, id)
 }
 
 func (a *afterwards) compact(ctx context.Context, c *cluster) error {
@@ -122,10 +99,10 @@ func (a *afterwards) compact(ctx context.Context, c *cluster) error {
 	if err := c.Stop(0, syscall.SIGKILL); err != nil {
 		return err
 	}
-	if err := c.start(ctx); err != nil {
+	if err := c.Start(ctx); err != nil {
 		return err
 	}
-	client, err := c.connect(ctx, 0)
+	client, err := c.Connect(ctx, 0)
 	if err != nil {
 		return err
 	}
@@ -141,21 +118,21 @@ func (a *afterwards) compact(ctx context.Context, c *cluster) error {
 	if err := c.awaitIdle(ctx); err != nil {
 		return err
 	}
-	for member := range c.size {
-		if _, err := client.Defragment(ctx, c.clientAddress(member)); err != nil {
+	for member := range c.Size {
+		if _, err := client.Defragment(ctx, c.ClientAddress(member)); err != nil {
 			return err
 		}
 		// stele responds at once, and works in the background.
-		err := retry(ctx, startPatience, func(ctx context.Context) error { return c.checkDefragmented(ctx, member) })
+		err := launcher.Retry(ctx, launcher.StartPatience, func(ctx context.Context) error { return c.checkDefragmented(ctx, member) })
 		if err != nil {
 			return err
 		}
 	}
 	// A server may delete the old files gradually.
-	return retry(ctx, startPatience, func(ctx context.Context) (err error) {
+	return launcher.Retry(ctx, launcher.StartPatience, func(ctx context.Context) (err error) {
 		before := a.CompactedBytes
-		sleep(ctx, 5*time.Second)
-		if a.CompactedBytes, err = c.usedBytes(storeFolder); err == nil && (before == 0 || a.CompactedBytes < before) {
+		launcher.Sleep(ctx, 5*time.Second)
+		if a.CompactedBytes, err = c.UsedBytes(launcher.StoreFolder); err == nil && (before == 0 || a.CompactedBytes < before) {
 			return errors.New("the store is still shrinking")
 		}
 		return err

@@ -15,6 +15,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"stele.dev/benches/launcher"
 )
 
 const (
@@ -36,11 +38,15 @@ func (c *cluster) startAPIServer(ctx context.Context, number int, endpoints []st
 		return nil, fmt.Errorf("set STELE_KUBE_APISERVER to the binary of kube-apiserver: %w", err)
 	}
 	name := fmt.Sprint("apiserver-", number)
-	dir := filepath.Join(c.dir, name)
+	dir := filepath.Join(c.Dir, name)
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return nil, err
 	}
-	files, err := writeCertificates(dir)
+	key, err := newKey()
+	if err != nil {
+		return nil, err
+	}
+	files, err := launcher.WriteCertificates(dir, key)
 	if err != nil {
 		return nil, err
 	}
@@ -59,27 +65,27 @@ func (c *cluster) startAPIServer(ctx context.Context, number int, endpoints []st
 		fmt.Sprint("--secure-port=", port),
 		// The reconciler refuses a loopback address.
 		"--endpoint-reconciler-type=none",
-		"--tls-cert-file="+files.certFile,
-		"--tls-private-key-file="+files.keyFile,
+		"--tls-cert-file="+files.CertFile,
+		"--tls-private-key-file="+files.KeyFile,
 		"--token-auth-file="+tokenFile,
 		"--service-cluster-ip-range=10.0.0.0/24",
 		"--service-account-issuer=https://localhost",
-		"--service-account-key-file="+files.certFile,
-		"--service-account-signing-key-file="+files.keyFile,
+		"--service-account-key-file="+files.CertFile,
+		"--service-account-signing-key-file="+files.KeyFile,
 	)
 	if err := c.Launch(name, command); err != nil {
 		return nil, err
 	}
 
-	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: files.client.RootCAs}, ForceAttemptHTTP2: true}
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: files.Client.RootCAs}, ForceAttemptHTTP2: true}
 	server := &apiServer{name, fmt.Sprint("https://127.0.0.1:", port), token, &http.Client{Transport: transport}}
 	return server, server.awaitReady(ctx)
 }
 
 func (s *apiServer) awaitReady(ctx context.Context) error {
 	for _, path := range []string{"/readyz", namespacePath} {
-		err := retry(ctx, apiServerPatience, func(ctx context.Context) error {
-			sleep(ctx, apiServerPollInterval)
+		err := launcher.Retry(ctx, apiServerPatience, func(ctx context.Context) error {
+			launcher.Sleep(ctx, apiServerPollInterval)
 			_, _, err := s.call(ctx, http.MethodGet, path, "")
 			return err
 		})

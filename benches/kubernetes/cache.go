@@ -13,6 +13,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"stele.dev/benches/launcher"
 )
 
 // An API server asks for progress at most this often for each resource, and only while a read waits.
@@ -159,7 +160,7 @@ func (c *cache) askForProgress(ctx context.Context, request func(context.Context
 			if err := request(ctx); err != nil {
 				return err
 			}
-			if !sleep(ctx, time.Until(next)) {
+			if !launcher.Sleep(ctx, time.Until(next)) {
 				return ctx.Err()
 			}
 		}

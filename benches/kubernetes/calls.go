@@ -17,8 +17,6 @@ import (
 type mix struct {
 	*dataset
 	recorder *recorder
-	// Without a store, a response has the right form, but its content cannot be checked.
-	stores bool
 	// Whether reads go through the watch cache, as in Kubernetes 1.38.
 	hasCache bool
 	eventTTL time.Duration
@@ -36,8 +34,8 @@ type mix struct {
 	}
 }
 
-func newMix(o options, t target) *mix {
-	return &mix{recorder: newRecorder(), stores: t.stores(), hasCache: o.kubernetes == currentKubernetes, eventTTL: o.eventTTL}
+func newMix(o options) *mix {
+	return &mix{recorder: newRecorder(), hasCache: o.kubernetes == currentKubernetes, eventTTL: o.eventTTL}
 }
 
 func (m *mix) activities(p profile) []activity {
@@ -45,8 +43,7 @@ func (m *mix) activities(p profile) []activity {
 		return func(c call) error { return m.update(c, r, c.turn%len(r.objects), false) }
 	}
 	list := m.streamPods
-	// The server that stores nothing would buffer a whole stream.
-	if p.isPaged || !m.stores {
+	if p.isPaged {
 		list = m.listPods
 	}
 	get := m.getPod
@@ -167,7 +164,7 @@ func (m *mix) getPod(c call) error {
 	record := response.Kvs[0]
 	length, _ := readAbridged(record.Value)
 	size := m.pods.sample(number).size()
-	if string(record.Key) != key || m.stores && (length != size || record.ModRevision < acknowledged) {
+	if string(record.Key) != key || length != size || record.ModRevision < acknowledged {
 		return fmt.Errorf("a get of %s (%d bytes, revision %d) returned %q (%d bytes, revision %d)",
 			key, size, acknowledged, record.Key, length, record.ModRevision)
 	}
@@ -241,7 +238,7 @@ func (m *mix) listPods(c call) error {
 		from = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
 	}
 	m.recorder.finish("list", c.planned)
-	if m.stores && listed != count {
+	if listed != count {
 		return fmt.Errorf("a list at revision %d has %d pods, but its count is %d", revision, listed, count)
 	}
 	return m.checkCount(count)

@@ -7,6 +7,8 @@ import (
 	"html"
 	"math"
 	"strings"
+
+	"stele.dev/benches/report"
 )
 
 const (
@@ -17,7 +19,7 @@ const (
 )
 
 // As in the other charts, these also work for red-green colour blindness.
-var colours = map[string]string{"stele": "#2f7ed8", "etcd": "#d9822b", "former": "#8e6bbf", "nothing": "#8b949e"}
+var colours = map[string]string{"stele": "#2f7ed8", "etcd": "#d9822b", "former": "#8e6bbf"}
 
 type panel struct {
 	title   string
@@ -122,7 +124,7 @@ func (s *series) points(m measure) []point {
 		if windows == nil {
 			return points
 		}
-		if value := median(each(windows, m)); !math.IsNaN(value) {
+		if value := report.Median(each(windows, m)); !math.IsNaN(value) {
 			points = append(points, point{math.Round(windows[0].EndSeconds), value})
 		}
 	}

@@ -1,46 +1,31 @@
-// The servers of one run, which listen on loopback or on the simulated link, and their clients.
+// Adds to a cluster what only this benchmark needs: delays, cgroups, metrics and source addresses.
 
 package main
 
 import (
+	"cmp"
 	"context"
-	"crypto/tls"
-	"fmt"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"errors"
 	"io"
 	"net"
 	"net/http"
 	"net/netip"
-	"net/url"
 	"os/exec"
-	"path/filepath"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
-	"stele.dev/launcher"
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/proc"
 )
 
-// etcd reads its whole database before it serves, and a join copies all of it.
-const startPatience = 20 * time.Minute
-
-// Enough for the largest profile with its history and a neighbour.
-const largeQuotaFlag = "--quota-backend-bytes=68719476736"
+const evictionInterval = 3 * time.Second
 
 type cluster struct {
-	target target
-	size   int
-	port   int
-	flags  []string
-	// For this program's clients and for stele's commands. Both are nil without TLS.
-	tls         *tls.Config
-	clientFlags []string
-	// Has one data directory for each member.
-	dir string
-	// Ends the run.
-	abort context.CancelCauseFunc
-	// The members, and then any API servers or busy loops.
-	launcher.Group
+	*launcher.Cluster
 	// Both are nil without simulated delays. Each member has its own disk.
 	link  *link
 	disks []disk
@@ -48,187 +33,78 @@ type cluster struct {
 	cgroups []string
 }
 
-func serverFlags(o options, p profile, t target) []string {
-	flags := []string{largeQuotaFlag}
-	if t.isStele() {
+// withCluster provides a cluster that has not started, and afterwards removes its servers and data.
+func withCluster(ctx context.Context, o options, p profile, t launcher.Target, name string, use func(context.Context, *cluster) error) error {
+	return o.WithCluster(ctx, t, o.members, name, func(ctx context.Context, members *launcher.Cluster) error {
+		c := &cluster{Cluster: members}
+		c.Flags = serverFlags(o, p, t)
+		c.PeerHosts = c.peerHosts
+		c.LaunchMember = c.launchMember
+		if o.hasTLS {
+			key, err := newKey()
+			if err != nil {
+				return err
+			}
+			if err := c.UseTLS(key, true); err != nil {
+				return err
+			}
+		}
+		return use(ctx, c)
+	})
+}
+
+func newKey() (*ecdsa.PrivateKey, error) { return ecdsa.GenerateKey(elliptic.P256(), rand.Reader) }
+
+func serverFlags(o options, p profile, t launcher.Target) []string {
+	flags := []string{launcher.LargeQuotaFlag}
+	if t.Name != "etcd" {
 		flags = append(flags, p.steleFlags...)
 	}
-	switch t.name {
+	switch t.Name {
 	case "stele":
 		flags = append(flags, o.steleFlags...)
 	case "turns":
 		flags = append(flags, "--stele-take-turns="+quotaPrefix)
 		flags = append(flags, o.steleFlags...)
-	case "nothing":
-		flags = append(flags, "--serve-nothing", fmt.Sprint("--keys=", p.pods), fmt.Sprint("--value-bytes=", p.podBytes))
 	}
 	return flags
 }
 
-func memberName(member int) string { return fmt.Sprint("member-", member) }
-
-func (c *cluster) clientAddress(member int) string { return fmt.Sprint("127.0.0.1:", c.port+2*member) }
-func (c *cluster) peerPort(member int) int         { return c.port + 2*member + 1 }
-func (c *cluster) dataDir(member int) string       { return filepath.Join(c.dir, memberName(member)) }
-
-// peerAddress is the address that the other members dial.
-func (c *cluster) peerAddress(member int) string {
+func (c *cluster) peerHosts(member int) (dialled, listening string) {
 	if c.link != nil {
-		return fmt.Sprint(farHost(member), ":", c.peerPort(member))
+		return farHost(member), nearHost
 	}
-	return c.peerListenAddress(member)
+	return "127.0.0.1", "127.0.0.1"
 }
 
-func (c *cluster) peerListenAddress(member int) string {
-	if c.link != nil {
-		return fmt.Sprint(nearHost, ":", c.peerPort(member))
-	}
-	return fmt.Sprint("127.0.0.1:", c.peerPort(member))
-}
-
-func (c *cluster) scheme() string {
-	if c.tls != nil {
-		return "https"
-	}
-	return "http"
-}
-
-func (c *cluster) url(address string) string { return c.scheme() + "://" + address }
-
-// start returns when every member has answered a linearizable get.
-func (c *cluster) start(ctx context.Context) error {
-	for member := range c.size {
-		if err := c.spawn(member, c.size, "new"); err != nil {
-			return err
-		}
-	}
-	for member := range c.size {
-		if _, err := c.awaitGet(ctx, member, 0); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (c *cluster) spawn(member, size int, state string) error {
-	var all []launcher.Member
-	for other := range size {
-		all = append(all, launcher.Member{
-			Name:          memberName(other),
-			DataDir:       c.dataDir(other),
-			ClientURL:     url.URL{Scheme: c.scheme(), Host: c.clientAddress(other)},
-			PeerURL:       url.URL{Scheme: c.scheme(), Host: c.peerAddress(other)},
-			ListenPeerURL: url.URL{Scheme: c.scheme(), Host: c.peerListenAddress(other)},
-		})
-	}
-	flags := append([]string{"--initial-cluster-state=" + state}, c.flags...)
-	command, err := all[member].Command(c.target.binary, all, flags...)
-	if err != nil {
-		return err
-	}
-
+func (c *cluster) launchMember(member int, command *exec.Cmd) error {
 	if c.cgroups != nil {
 		command = inCgroup(c.cgroups[member], command)
 	}
 	if c.disks == nil {
-		return c.Launch(memberName(member), command)
+		return c.Launch(launcher.MemberName(member), command)
 	}
-	return c.LaunchWith(memberName(member), command, func(command *exec.Cmd, exited <-chan struct{}) error {
-		return c.disks[member].start(command, exited, c.abort)
+	return c.LaunchWith(launcher.MemberName(member), command, func(command *exec.Cmd, exited <-chan struct{}) error {
+		return c.disks[member].start(command, exited, c.Abort)
 	})
-}
-
-// connect opens a connection to each of the members. The client's calls end with the context.
-func (c *cluster) connect(ctx context.Context, members ...int) (*clientv3.Client, error) {
-	var endpoints []string
-	for _, member := range members {
-		endpoints = append(endpoints, c.url(c.clientAddress(member)))
-	}
-	return clientv3.New(clientv3.Config{Context: ctx, Endpoints: endpoints, TLS: c.tls, Logger: zap.NewNop()})
 }
 
 // connectFrom opens a connection to the member from this source address.
 func (c *cluster) connectFrom(ctx context.Context, source netip.Addr, member int) (*clientv3.Client, error) {
 	dial := func(ctx context.Context, address string) (net.Conn, error) { return dialFrom(ctx, source, address) }
-	return clientv3.New(clientv3.Config{
-		Context:     ctx,
-		Endpoints:   []string{c.url(c.clientAddress(member))},
-		TLS:         c.tls,
-		Logger:      zap.NewNop(),
+	return c.ConnectWith(ctx, clientv3.Config{
+		Endpoints:   []string{c.ClientURL(member)},
 		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
 	})
 }
 
-// awaitGet waits until the member answers a get with at least this revision, and returns the revision.
-func (c *cluster) awaitGet(ctx context.Context, member int, atLeast int64, options ...clientv3.OpOption) (int64, error) {
-	var revision int64
-	err := retry(ctx, startPatience, func(ctx context.Context) error {
-		// gRPC would wait a second after a refused connection.
-		probe, err := net.Dial("tcp", c.clientAddress(member))
-		if err != nil {
-			return err
-		}
-		probe.Close()
-		client, err := c.connect(ctx, member)
-		if err != nil {
-			return err
-		}
-		defer client.Close()
-		response, err := client.Get(ctx, "health", options...)
-		if err != nil {
-			return err
-		}
-		if revision = response.Header.Revision; revision < atLeast {
-			return fmt.Errorf("it has revision %d of %d", revision, atLeast)
-		}
-		return nil
-	})
-	if err != nil {
-		return 0, fmt.Errorf("%s does not serve: %w", memberName(member), err)
-	}
-	return revision, nil
-}
-
-// leadFromFirst makes the first member the leader, and returns its term. A call costs more through
-// a follower, so runs with different leaders would not be comparable.
-func (c *cluster) leadFromFirst(ctx context.Context) (term uint64, err error) {
-	err = retry(ctx, callTimeout, func(ctx context.Context) error {
-		var first uint64
-		for member := range c.size {
-			client, err := c.connect(ctx, member)
-			if err != nil {
-				return err
-			}
-			defer client.Close()
-			status, err := client.Status(ctx, c.clientAddress(member))
-			if err != nil {
-				return err
-			}
-			if member == 0 {
-				first, term = status.Header.MemberId, status.RaftTerm
-			}
-			if status.Leader != status.Header.MemberId {
-				continue
-			}
-			if member == 0 {
-				return nil
-			}
-			if _, err := client.MoveLeader(ctx, first); err != nil {
-				return fmt.Errorf("moving the leader: %w", err)
-			}
-		}
-		return fmt.Errorf("%s has not become the leader", memberName(0))
-	})
-	return term, err
-}
-
 // metric reads a metric without labels.
 func (c *cluster) metric(ctx context.Context, member int, name string) (float64, error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, c.url(c.clientAddress(member))+"/metrics", nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, c.ClientURL(member)+"/metrics", nil)
 	if err != nil {
 		return 0, err
 	}
-	transport := &http.Transport{TLSClientConfig: c.tls, DisableKeepAlives: true, DisableCompression: true}
+	transport := &http.Transport{TLSClientConfig: c.TLS, DisableKeepAlives: true, DisableCompression: true}
 	response, err := (&http.Client{Transport: transport, Timeout: callTimeout}).Do(request)
 	if err != nil {
 		return 0, err
@@ -238,5 +114,26 @@ func (c *cluster) metric(ctx context.Context, member int, name string) (float64,
 	if err != nil {
 		return 0, err
 	}
-	return numberAfter(string(text), "\n"+name+" ", 0)
+	return proc.NumberAfter(string(text), "\n"+name+" ")
+}
+
+// awaitIdle waits for a second in which each member uses less than a tenth of a core.
+func (c *cluster) awaitIdle(ctx context.Context) error {
+	return launcher.Retry(ctx, launcher.StartPatience, func(ctx context.Context) error {
+		before, err := c.Usage()
+		launcher.Sleep(ctx, time.Second)
+		after, laterErr := c.Usage()
+		if (after.CPU - before.CPU).Seconds() > 0.1*float64(c.Size) {
+			err = cmp.Or(err, errors.New("the servers are still busy without a load"))
+		}
+		return cmp.Or(err, laterErr)
+	})
+}
+
+func (c *cluster) keepCold(ctx context.Context) {
+	for launcher.Sleep(ctx, evictionInterval) {
+		if err := c.Evict(); err != nil {
+			c.Abort(err)
+		}
+	}
 }

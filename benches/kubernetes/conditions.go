@@ -6,13 +6,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/report"
 )
 
 const healthySyncTime = 2 * time.Millisecond
@@ -90,17 +91,17 @@ func runConditions(ctx context.Context, o options) error {
 	defer abort(nil)
 	go func() { abort(l.forward(ctx)) }()
 
-	report := findingsLegend
+	text := findingsLegend
 	var failures []error
 	for _, c := range o.conditions {
 		if ctx.Err() != nil {
 			break
 		}
 		table, err := c.compare(ctx, o, l)
-		report += "\n" + table
-		failures = append(failures, err, os.WriteFile(filepath.Join(o.out, "conditions.txt"), []byte(report), 0o644))
+		text += "\n" + table
+		failures = append(failures, err, o.Save("conditions.txt", text))
 	}
-	fmt.Printf("\n%s\nThe results and the servers' logs are in %s\n", report, o.out)
+	fmt.Printf("\n%s\nThe results and the servers' logs are in %s\n", text, o.Out)
 	return errors.Join(append(failures, context.Cause(ctx))...)
 }
 
@@ -109,14 +110,14 @@ func (c condition) compare(ctx context.Context, o options, l *link) (string, err
 	p := o.profiles[0]
 	var found findings
 	var failures []error
-	for number := 1; number <= o.runs && ctx.Err() == nil; number++ {
+	for number := 1; number <= o.Runs && ctx.Err() == nil; number++ {
 		for _, t := range o.targetsOf(p) {
-			fmt.Printf("== %s, %s, run %d of %d\n", t.name, c.name, number, o.runs)
-			name := fmt.Sprintf("%s-%s-run%d", t.name, c.name, number)
+			fmt.Printf("== %s, %s, run %d of %d\n", t.Name, c.name, number, o.Runs)
+			name := fmt.Sprintf("%s-%s-run%d", t.Name, c.name, number)
 			err := withCluster(ctx, o, p, t, name, func(ctx context.Context, members *cluster) error {
 				// Data is loaded without delays. The extra disk is for a joining member.
 				l.setRoundTrip(0)
-				members.link, members.disks = l, make([]disk, members.size+1)
+				members.link, members.disks = l, make([]disk, members.Size+1)
 				return c.measure(&trial{o, p, members, c.roundTrip, &found}, ctx)
 			})
 			if err != nil {
@@ -148,10 +149,10 @@ func (t *trial) start(ctx context.Context) error {
 	for member := range c.disks {
 		c.disks[member].setSyncTime(healthySyncTime)
 	}
-	if err := errors.Join(c.syncFiles(), c.start(ctx)); err != nil {
+	if err := errors.Join(c.SyncFiles(), c.Start(ctx)); err != nil {
 		return err
 	}
-	_, err := c.leadFromFirst(ctx)
+	_, err := c.LeadFromFirst(ctx)
 	return err
 }
 
@@ -160,7 +161,7 @@ func (t *trial) observe(ctx context.Context, work func() error) (roundTripMillis
 	const leaderChanges = "etcd_server_leader_changes_seen_total"
 	c := t.cluster
 	// After a get, the member has counted the leader that the start has chosen.
-	if _, err := c.awaitGet(ctx, otherFollower, 0); err != nil {
+	if _, err := c.AwaitGet(ctx, otherFollower, 0); err != nil {
 		return 0, err
 	}
 	before, err := c.metric(ctx, otherFollower, leaderChanges)
@@ -173,10 +174,10 @@ func (t *trial) observe(ctx context.Context, work func() error) (roundTripMillis
 	var pings []float64
 	var pinger sync.WaitGroup
 	pinger.Go(func() {
-		for sleep(working, pingInterval) {
+		for launcher.Sleep(working, pingInterval) {
 			length, err := c.link.ping()
 			if err != nil {
-				c.abort(err)
+				c.Abort(err)
 			}
 			pings = append(pings, length.Seconds()*1000)
 		}
@@ -192,7 +193,7 @@ func (t *trial) observe(ctx context.Context, work func() error) (roundTripMillis
 	if err != nil {
 		return 0, err
 	}
-	roundTripMillis = median(pings)
+	roundTripMillis = report.Median(pings)
 	t.report("measured R and S, ms", "", roundTripMillis, c.disks[otherFollower].takeMedianMillis())
 	t.report("leader changes", "", after-before)
 	return roundTripMillis, nil
@@ -200,14 +201,14 @@ func (t *trial) observe(ctx context.Context, work func() error) (roundTripMillis
 
 func (t *trial) play(ctx context.Context, r *recorder, duration time.Duration, activities ...activity) {
 	r.begin()
-	(&schedule{recorder: r, abort: t.cluster.abort}).play(ctx, activities, duration)
+	(&schedule{recorder: r, abort: t.cluster.Abort}).play(ctx, activities, duration)
 }
 
 func (t *trial) report(label, minimum string, values ...float64) {
-	t.findings.add(t.cluster.target.name, label, minimum, values)
+	t.findings.add(t.cluster.Target.Name, label, minimum, values)
 }
 
-func (t *trial) reportLatency(label, kind string, l latency) {
+func (t *trial) reportLatency(label, kind string, l report.Latency) {
 	t.report(label+": median, p99, ms", minimumOf(kind), l.P50, l.P99)
 }
 

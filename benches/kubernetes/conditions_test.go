@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"stele.dev/benches/launcher"
 )
 
 func TestDelayedActionsRunInOrderAndNeverEarly(t *testing.T) {
@@ -36,7 +38,7 @@ func TestFindingsHaveMediansAndShowMissingTargets(t *testing.T) {
 	for _, run := range [][]float64{{1, 30}, {2.5, 10}, {9, 20}} {
 		found.add("stele", "get", "R", run)
 	}
-	table := found.table("zones", []target{{name: "etcd"}, {name: "stele"}})
+	table := found.table("zones", []launcher.Target{{Name: "etcd"}, {Name: "stele"}})
 	if strings.Join(strings.Fields(table), " ") != "zones minimum etcd stele get R - 2.50, 20" {
 		t.Error(table)
 	}

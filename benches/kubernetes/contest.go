@@ -9,6 +9,9 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/report"
 )
 
 const (
@@ -67,7 +70,7 @@ func (t *trial) raceBesideLosers(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		t.reportWithGoal("stale client: wins, % of alone", &halfTheRate, 100*ratio(besideStale, alone))
+		t.reportWithGoal("stale client: wins, % of alone", &halfTheRate, 100*report.Ratio(besideStale, alone))
 		_, err = t.raceBeside(ctx, "quitters", (*contest).quitters)
 		return err
 	})
@@ -112,8 +115,8 @@ func (t *trial) raceBeside(ctx context.Context, label string, newLoser func(*con
 
 func (t *trial) newContest(ctx context.Context, name string) (*contest, error) {
 	c := &contest{trial: t, key: quotaPrefix + name, recorder: newRecorder()}
-	for member := range t.cluster.size {
-		client, err := t.cluster.connect(ctx, member)
+	for member := range t.cluster.Size {
+		client, err := t.cluster.Connect(ctx, member)
 		if err != nil {
 			return nil, err
 		}
@@ -141,7 +144,7 @@ func (c *contest) close() {
 func (c *contest) run(ctx context.Context, others ...step) (round, error) {
 	clients := others
 	for member, racer := range c.racers {
-		clients = append(clients, func(ctx context.Context) error { return c.attempt(ctx, racer, memberName(member)) })
+		clients = append(clients, func(ctx context.Context) error { return c.attempt(ctx, racer, launcher.MemberName(member)) })
 	}
 	c.recorder.begin()
 	result, err := c.race(ctx, c.options.duration, clients)
@@ -155,7 +158,7 @@ func (c *contest) run(ctx context.Context, others ...step) (round, error) {
 			return result, err
 		}
 		if racer.value != wins {
-			return result, fmt.Errorf("%d swaps have succeeded, but the counter on %s is %d", wins, memberName(member), racer.value)
+			return result, fmt.Errorf("%d swaps have succeeded, but the counter on %s is %d", wins, launcher.MemberName(member), racer.value)
 		}
 	}
 	return result, nil
@@ -176,7 +179,7 @@ func (c *contest) attempt(ctx context.Context, client *counter, name string) err
 }
 
 func (c *contest) wins() []float64 {
-	return countCalls(c.recorder, []string{memberName(leader), memberName(follower), memberName(otherFollower)})
+	return countCalls(c.recorder, []string{launcher.MemberName(leader), launcher.MemberName(follower), launcher.MemberName(otherFollower)})
 }
 
 // staleClient always compares the revision that the key had before the round.
@@ -207,17 +210,17 @@ func (c *contest) quitters(context.Context) (step, error) {
 		for range quittersAtOnce {
 			number++
 			source := ownAddress(number)
-			member := number % c.cluster.size
+			member := number % c.cluster.Size
 			group.Go(func() {
 				if err := c.attemptOnce(ctx, source, member); err != nil {
-					c.cluster.abort(err)
+					c.cluster.Abort(err)
 				}
 			})
 		}
 		group.Wait()
 
 		// A pause beyond the end of the round would lower the racers' rate.
-		sleep(ctx, min(quitterInterval-time.Since(begun), c.options.duration-c.recorder.now()))
+		launcher.Sleep(ctx, min(quitterInterval-time.Since(begun), c.options.duration-c.recorder.now()))
 		return nil
 	}, nil
 }
@@ -241,14 +244,14 @@ func (c *contest) bystander() step {
 	other := &counter{client: c.racers[follower].client, key: c.key + "-other"}
 	r := c.recorder
 	return func(ctx context.Context) error {
-		sleep(ctx, bystanderPause)
+		launcher.Sleep(ctx, bystanderPause)
 		begun := r.now()
 		if err := other.reset(ctx); err != nil {
 			return err
 		}
 		r.finish("other put", begun)
 
-		sleep(ctx, bystanderPause)
+		launcher.Sleep(ctx, bystanderPause)
 		begun = r.now()
 		hasWon, err := other.increment(ctx)
 		if err != nil {

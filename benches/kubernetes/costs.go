@@ -7,6 +7,9 @@ import (
 	"maps"
 	"math"
 	"slices"
+
+	"stele.dev/benches/proc"
+	"stele.dev/benches/report"
 )
 
 func (w window) calls() (total float64) {
@@ -26,13 +29,13 @@ func (w window) sleeps() (total float64) {
 }
 
 func perCall(windows []window, m measure) float64 {
-	return ratio(mean(windows, m), mean(windows, window.calls))
+	return report.Ratio(mean(windows, m), mean(windows, window.calls))
 }
 
 // costs uses the noun for a call in the figures' names.
 func costs(windows []window, noun string) []figure {
 	all := []figure{
-		{noun + "s a second", ratio(1, perCall(windows, func(w window) float64 { return w.Seconds }))},
+		{noun + "s a second", report.Ratio(1, perCall(windows, func(w window) float64 { return w.Seconds }))},
 		{"CPU per " + noun + ", us", perCall(windows, func(w window) float64 { return w.ServerCPU / 100 * w.Seconds * 1e6 })},
 		{"sleeps per " + noun, perCall(windows, window.sleeps)},
 	}
@@ -66,7 +69,7 @@ func (s *series) threadCosts(noun string) (rows [][]string) {
 			runs = append(runs, windows)
 			for _, w := range windows {
 				for name, t := range w.Threads {
-					if t != (threadUse{}) {
+					if t != (proc.ThreadUse{}) {
 						names[name] = true
 					}
 				}
@@ -79,7 +82,7 @@ func (s *series) threadCosts(noun string) (rows [][]string) {
 			micros = append(micros, perCall(windows, func(w window) float64 { return w.Threads[name].Seconds * 1e6 }))
 			sleeps = append(sleeps, perCall(windows, func(w window) float64 { return w.Threads[name].Sleeps }))
 		}
-		rows = append(rows, []string{name, number(median(micros)), number(median(sleeps))})
+		rows = append(rows, []string{name, report.Number(report.Median(micros)), report.Number(report.Median(sleeps))})
 	}
 	return rows
 }

@@ -44,9 +44,9 @@ type counts struct {
 
 func startCounts(ctx context.Context, c *cluster, hasTracepoints bool) *counts {
 	all := &counts{missing: map[string]string{}}
-	var pids, peerPorts []int
-	for member, p := range c.Running {
-		pids, peerPorts = append(pids, p.Pid), append(peerPorts, c.peerPort(member))
+	var peerPorts []int
+	for member := range c.Size {
+		peerPorts = append(peerPorts, c.PeerPort(member))
 	}
 	for name, tracepoints := range map[string][]string{
 		systemCalls: {"raw_syscalls/sys_enter"},
@@ -54,19 +54,17 @@ func startCounts(ctx context.Context, c *cluster, hasTracepoints bool) *counts {
 	} {
 		if !hasTracepoints {
 			all.missing[name] = "--no-tracepoints is set"
-		} else if t, err := trace(pids, tracepoints...); err != nil {
+		} else if t, err := trace(c.Pids(), tracepoints...); err != nil {
 			all.missing[name] = err.Error()
 		} else {
 			all.tracers = append(all.tracers, t)
 			all.add(name, t.read)
 		}
 	}
-	if c.size > 1 {
+	if c.Size > 1 {
 		all.add(peerSegments, func() (reading, error) { return readSegments(peerPorts) })
 	}
-	if c.target.stores() {
-		all.add(logSyncs, func() (reading, error) { return c.readLogSyncs(ctx) })
-	}
+	all.add(logSyncs, func() (reading, error) { return c.readLogSyncs(ctx) })
 	return all
 }
 
@@ -98,8 +96,8 @@ func (all *counts) close() {
 }
 
 func (c *cluster) readLogSyncs(ctx context.Context) (reading, error) {
-	byMember, failures := reading{}, make([]error, c.size)
-	for member := range c.size {
+	byMember, failures := reading{}, make([]error, c.Size)
+	for member := range c.Size {
 		byMember[uint64(member)], failures[member] = c.metric(ctx, member, "etcd_disk_wal_fsync_duration_seconds_count")
 	}
 	return byMember, errors.Join(failures...)

@@ -10,6 +10,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/proc"
+	"stele.dev/benches/report"
 )
 
 func expectRows(t *testing.T, results []*result, rows ...string) {
@@ -25,8 +29,8 @@ func expectRows(t *testing.T, results []*result, rows ...string) {
 func busyWindow(gets int) window {
 	return window{
 		Seconds: 2, ServerCPU: 50,
-		Latencies: map[string]latency{"get": {Calls: gets, P50: 3}, "watch": {Calls: 77}, "start": {Calls: 77}},
-		Threads:   map[string]threadUse{"log": {0.25, 1000}, "rpc": {0.75, 3000}},
+		Latencies: map[string]report.Latency{"get": {Calls: gets, P50: 3}, "watch": {Calls: 77}, "start": {Calls: 77}},
+		Threads:   map[string]proc.ThreadUse{"log": {Seconds: 0.25, Sleeps: 1000}, "rpc": {Seconds: 0.75, Sleeps: 3000}},
 		Counts:    map[string]float64{systemCalls: 8000},
 	}
 }
@@ -56,16 +60,6 @@ func TestAMissingCountIsExplainedAndNotZero(t *testing.T) {
 func TestSourcesMayStartAndEnd(t *testing.T) {
 	if got := (reading{1: 15, 3: 2}).since(reading{1: 10, 2: 500}); got != 7 {
 		t.Error(got)
-	}
-}
-
-func TestPreemptionsAreNotSleeps(t *testing.T) {
-	got := must(parseThread("Name:\trpc worker-12\nvoluntary_ctxt_switches:\t7\nnonvoluntary_ctxt_switches:\t90\n", "1500000000 4 5\n"))
-	if got != (thread{"rpc worker", threadUse{1.5, 7}}) {
-		t.Errorf("%+v", got)
-	}
-	if _, err := parseThread("Name:\trpc\n", "1 2 3"); err == nil {
-		t.Error("a status without switches was accepted")
 	}
 }
 
@@ -99,14 +93,13 @@ func TestIncompressibleValuesKeepSizeAndStamp(t *testing.T) {
 }
 
 func TestTheDefaultIsThreeMembersWithTLS(t *testing.T) {
-	for _, variable := range binaryVariables {
+	for _, variable := range launcher.BinaryVariables {
 		t.Setenv(variable, must(os.Executable()))
 	}
 	for arguments, want := range map[string]string{
-		"":                      "three members with TLS",
-		"--no-tls":              "three members without TLS",
-		"--members 1":           "one member with TLS",
-		"--target etcd,nothing": "one member without TLS",
+		"":            "three members with TLS",
+		"--no-tls":    "three members without TLS",
+		"--members 1": "one member with TLS",
 	} {
 		if got := must(readOptions(strings.Fields(arguments))).setup(); got != want {
 			t.Errorf("%q: %s", arguments, got)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"stele.dev/benches/launcher"
 )
 
 // resource is one kind of Kubernetes object. Its objects are numbered from zero.
@@ -128,7 +129,7 @@ func (r *resource) load(ctx context.Context, client *clientv3.Client) error {
 					puts = append(puts, putOp(r.key(first+i), buffers[i]))
 				}
 				// Only the keys' first values are written, so a batch that timed out can be repeated.
-				failures[writer] = retry(ctx, callTimeout, func(ctx context.Context) error {
+				failures[writer] = launcher.Retry(ctx, callTimeout, func(ctx context.Context) error {
 					_, err := client.Txn(ctx).Then(puts...).Commit()
 					return err
 				})

@@ -16,6 +16,7 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+	"stele.dev/benches/report"
 )
 
 type disk struct {
@@ -73,7 +74,7 @@ func (d *disk) takeMedianMillis() float64 {
 	held := d.heldMillis
 	d.heldMillis = nil
 	d.mutex.Unlock()
-	return median(held)
+	return report.Median(held)
 }
 
 func (d *disk) endOfSync(begun time.Time) time.Time {

@@ -34,7 +34,7 @@ func (t *trial) busyCalls(ctx context.Context) error {
 	r := newRecorder()
 	roundTripMillis, err := t.observe(ctx, func() error {
 		for member, role := range roles {
-			client, err := t.cluster.connect(ctx, member)
+			client, err := t.cluster.Connect(ctx, member)
 			if err != nil {
 				return err
 			}
@@ -68,7 +68,7 @@ func (t *trial) largePuts(ctx context.Context) error {
 	if err := t.start(ctx); err != nil {
 		return err
 	}
-	client, err := t.cluster.connect(ctx, leader)
+	client, err := t.cluster.Connect(ctx, leader)
 	if err != nil {
 		return err
 	}
@@ -124,12 +124,12 @@ func (t *trial) join(ctx context.Context) error {
 	if _, err := t.startLoaded(ctx); err != nil {
 		return err
 	}
-	client, err := t.cluster.connect(ctx, leader)
+	client, err := t.cluster.Connect(ctx, leader)
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	if _, err := t.cluster.addLearner(ctx, client); err != nil {
+	if _, err := t.cluster.AddLearner(ctx, client); err != nil {
 		return err
 	}
 
@@ -154,7 +154,7 @@ func (t *trial) join(ctx context.Context) error {
 func (t *trial) catchUp(ctx context.Context, client *clientv3.Client) error {
 	c := t.cluster
 	begun := time.Now()
-	if err := c.spawn(c.size, c.size+1, "existing"); err != nil {
+	if err := c.Spawn(c.Size, c.Size+1, "existing"); err != nil {
 		return err
 	}
 	for range 2 {
@@ -162,7 +162,7 @@ func (t *trial) catchUp(ctx context.Context, client *clientv3.Client) error {
 		if err != nil {
 			return err
 		}
-		if _, err := c.awaitGet(ctx, c.size, current.Header.Revision, clientv3.WithSerializable()); err != nil {
+		if _, err := c.AwaitGet(ctx, c.Size, current.Header.Revision, clientv3.WithSerializable()); err != nil {
 			return err
 		}
 	}

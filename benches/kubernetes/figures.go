@@ -9,6 +9,8 @@ import (
 	"maps"
 	"math"
 	"slices"
+
+	"stele.dev/benches/report"
 )
 
 const megabyte = 1e6
@@ -56,7 +58,7 @@ func (s *series) label(all []*series) string {
 
 type measure func(window) float64
 
-func percentile(kind string, pick func(latency) float64) measure {
+func percentile(kind string, pick func(report.Latency) float64) measure {
 	return func(w window) float64 {
 		if l, exists := w.Latencies[kind]; exists {
 			return pick(l)
@@ -65,8 +67,12 @@ func percentile(kind string, pick func(latency) float64) measure {
 	}
 }
 
-func p50(kind string) measure { return percentile(kind, func(l latency) float64 { return l.P50 }) }
-func p99(kind string) measure { return percentile(kind, func(l latency) float64 { return l.P99 }) }
+func p50(kind string) measure {
+	return percentile(kind, func(l report.Latency) float64 { return l.P50 })
+}
+func p99(kind string) measure {
+	return percentile(kind, func(l report.Latency) float64 { return l.P99 })
+}
 
 // meanLatency is over all calls of the windows.
 func meanLatency(windows []window, kind string) float64 {
@@ -76,14 +82,14 @@ func meanLatency(windows []window, kind string) float64 {
 		sum += l.Mean * float64(l.Calls)
 		calls += float64(l.Calls)
 	}
-	return ratio(sum, calls)
+	return report.Ratio(sum, calls)
 }
 
 func serverCPU(w window) float64      { return w.ServerCPU }
 func memoryMB(w window) float64       { return w.MemoryBytes / megabyte }
 func filesMB(w window) float64        { return (w.StoreBytes + w.LogBytes) / megabyte }
 func storeMB(w window) float64        { return w.StoreBytes / megabyte }
-func writtenPerByte(w window) float64 { return ratio(w.DiskBytes, w.ValueBytes) }
+func writtenPerByte(w window) float64 { return report.Ratio(w.DiskBytes, w.ValueBytes) }
 
 func sequentialFigures(r *result) (all []figure) {
 	for _, kind := range sequentialKinds {
@@ -122,29 +128,29 @@ func figuresOf(r *result) []figure {
 		{"memory, last third / middle third", growth(quiet, memoryMB)},
 		{"files at the end, MB", filesMB(last)},
 		{"files, last third / middle third", growth(quiet, filesMB)},
-		{"bytes written per byte, by the machine", ratio(mean(quiet, func(w window) float64 { return w.DiskBytes }), values)},
-		{"bytes dirtied per byte, by the server", ratio(mean(quiet, func(w window) float64 { return w.DirtiedBytes }), values)},
+		{"bytes written per byte, by the machine", report.Ratio(mean(quiet, func(w window) float64 { return w.DiskBytes }), values)},
+		{"bytes dirtied per byte, by the server", report.Ratio(mean(quiet, func(w window) float64 { return w.DirtiedBytes }), values)},
 		{"read from disk, MB/s", mean(quiet, func(w window) float64 { return w.ReadRate / megabyte })},
 	}
 	all = append(all, costs(quiet, "call")...)
 	add := func(name string, value float64) { all = append(all, figure{name, value}) }
 	if r.Kubernetes == currentKubernetes {
 		add("consistent read, mean, ms", meanLatency(quiet, "get"))
-		add("consistent read, median, ms", median(each(quiet, p50("get"))))
-		add("consistent read, p99, ms", median(each(quiet, p99("get"))))
+		add("consistent read, median, ms", report.Median(each(quiet, p50("get"))))
+		add("consistent read, p99, ms", report.Median(each(quiet, p99("get"))))
 	}
 	for _, kind := range allKinds {
-		add("p50 of "+kind+", ms", median(each(quiet, p50(kind))))
+		add("p50 of "+kind+", ms", report.Median(each(quiet, p50(kind))))
 	}
 	for _, kind := range allKinds {
-		add("p99 of "+kind+", ms", median(each(quiet, p99(kind))))
+		add("p99 of "+kind+", ms", report.Median(each(quiet, p99(kind))))
 	}
 	for _, kind := range frequentKinds {
 		windows := each(quiet, p99(kind))
-		add("p99 of "+kind+", worst window / median", ratio(highest(windows), median(windows)))
+		add("p99 of "+kind+", worst window / median", report.Ratio(highest(windows), report.Median(windows)))
 	}
 	for _, kind := range frequentKinds {
-		add("p99 of "+kind+", beside the neighbour / before", ratio(median(each(noisy, p99(kind))), median(each(quiet, p99(kind)))))
+		add("p99 of "+kind+", beside the neighbour / before", report.Ratio(report.Median(each(noisy, p99(kind))), report.Median(each(quiet, p99(kind)))))
 	}
 	add("neighbour's accepted writes, MB/s", mean(noisy, func(w window) float64 { return w.NeighbourRate / megabyte }))
 	if a := r.Afterwards; a != nil {
@@ -153,8 +159,8 @@ func figuresOf(r *result) []figure {
 		add("snapshot, MB", a.SnapshotBytes/megabyte)
 		add("a new member joins, s", a.JoinSeconds)
 		add("compacted store, MB", a.CompactedBytes/megabyte)
-		add("store at the end / compacted", ratio(r.Windows[len(r.Windows)-1].StoreBytes, a.CompactedBytes))
-		add("largest store / compacted", ratio(highest(each(r.Windows, storeMB)), a.CompactedBytes/megabyte))
+		add("store at the end / compacted", report.Ratio(r.Windows[len(r.Windows)-1].StoreBytes, a.CompactedBytes))
+		add("largest store / compacted", report.Ratio(highest(each(r.Windows, storeMB)), a.CompactedBytes/megabyte))
 	}
 	threads := map[string]float64{}
 	for _, w := range quiet {
@@ -171,7 +177,7 @@ func figuresOf(r *result) []figure {
 // growth is 1 for a flat measure. It skips the first third, in which caches and history fill.
 func growth(windows []window, m measure) float64 {
 	n := len(windows)
-	return ratio(mean(windows[n-n/3:], m), mean(windows[n/3:n-n/3], m))
+	return report.Ratio(mean(windows[n-n/3:], m), mean(windows[n/3:n-n/3], m))
 }
 
 // each leaves out the windows in which the measure has no value.
@@ -190,15 +196,7 @@ func mean(windows []window, m measure) float64 {
 	for _, value := range values {
 		sum += value
 	}
-	return ratio(sum, float64(len(values)))
-}
-
-func median(values []float64) float64 {
-	if len(values) == 0 {
-		return math.NaN()
-	}
-	sorted := slices.Sorted(slices.Values(values))
-	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
+	return report.Ratio(sum, float64(len(values)))
 }
 
 func highest(values []float64) float64 {
@@ -206,11 +204,4 @@ func highest(values []float64) float64 {
 		return math.NaN()
 	}
 	return slices.Max(values)
-}
-
-func ratio(a, b float64) float64 {
-	if b == 0 {
-		return math.NaN()
-	}
-	return a / b
 }

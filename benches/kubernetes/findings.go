@@ -7,6 +7,9 @@ import (
 	"math"
 	"slices"
 	"strings"
+
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/report"
 )
 
 const findingsLegend = "R is a round trip between members, and S a sync of a healthy disk. Both are medians under the load.\n"
@@ -41,15 +44,15 @@ func (f *findings) add(target, label, minimum string, values []float64) *finding
 	return &(*f)[at]
 }
 
-func (f findings) table(title string, targets []target) string {
+func (f findings) table(title string, targets []launcher.Target) string {
 	rows := [][]string{{title, "minimum"}}
 	for _, t := range targets {
-		rows[0] = append(rows[0], t.name)
+		rows[0] = append(rows[0], t.Name)
 	}
 	for _, row := range f {
 		cells := []string{row.label, row.minimum}
 		for _, t := range targets {
-			cells = append(cells, cellOf(row.runs[t.name]))
+			cells = append(cells, cellOf(row.runs[t.Name]))
 		}
 		rows = append(rows, cells)
 	}
@@ -60,7 +63,7 @@ func (f findings) table(title string, targets []target) string {
 			rows[i] = slices.Delete(cells, 1, 2)
 		}
 	}
-	return align(rows)
+	return report.Align(rows)
 }
 
 func cellOf(runs [][]float64) string {
@@ -73,10 +76,10 @@ func cellOf(runs [][]float64) string {
 		for _, run := range runs {
 			values = append(values, run[i])
 		}
-		if middle := median(values); middle == math.Trunc(middle) {
+		if middle := report.Median(values); middle == math.Trunc(middle) {
 			parts = append(parts, fmt.Sprintf("%.0f", middle))
 		} else {
-			parts = append(parts, number(middle))
+			parts = append(parts, report.Number(middle))
 		}
 	}
 	return strings.Join(parts, ", ")

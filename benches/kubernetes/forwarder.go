@@ -9,6 +9,8 @@ import (
 	"io"
 	"net"
 	"net/netip"
+
+	"stele.dev/benches/launcher"
 )
 
 // ownAddress counts up from 127.0.0.2. Linux routes all of 127.0.0.0/8 to loopback.
@@ -32,9 +34,9 @@ func (c *cluster) forwardFrom(ctx context.Context, source netip.Addr, member int
 	context.AfterFunc(ctx, func() { listener.Close() })
 
 	go func() {
-		err := forwardAll(ctx, listener, source, c.clientAddress(member))
+		err := forwardAll(ctx, listener, source, c.ClientAddress(member))
 		if ctx.Err() == nil {
-			c.abort(fmt.Errorf("forwarding from %s to %s: %w", source, memberName(member), err))
+			c.Abort(fmt.Errorf("forwarding from %s to %s: %w", source, launcher.MemberName(member), err))
 		}
 	}()
 	return listener.Addr().String(), nil

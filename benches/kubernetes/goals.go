@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"math"
 	"strings"
+
+	"stele.dev/benches/report"
 )
 
 type goal struct {
@@ -29,7 +31,7 @@ var (
 
 // reportWithGoal reports a value of any target. Only that of the target turns is judged.
 func (t *trial) reportWithGoal(label string, g *goal, value float64) {
-	row := t.findings.add(t.cluster.target.name, label, "", []float64{value})
+	row := t.findings.add(t.cluster.Target.Name, label, "", []float64{value})
 	row.goal = g
 }
 
@@ -50,10 +52,10 @@ func (f findings) judge(title string) (string, error) {
 		value := row.medianOf("turns")
 		if row.goal.isRelative {
 			label += ", in % of stele without turns"
-			value = 100 * ratio(value, row.medianOf("stele"))
+			value = 100 * report.Ratio(value, row.medianOf("stele"))
 		}
 
-		text := fmt.Sprintf("%s: %s (goal: %s)", label, number(value), row.goal.text)
+		text := fmt.Sprintf("%s: %s (goal: %s)", label, report.Number(value), row.goal.text)
 		if row.goal.isMet(value) {
 			fmt.Fprintf(&lines, "met     %s\n", text)
 		} else {
@@ -73,5 +75,5 @@ func (row finding) medianOf(target string) float64 {
 		}
 		values = append(values, run[0])
 	}
-	return median(values)
+	return report.Median(values)
 }

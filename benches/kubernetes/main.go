@@ -4,7 +4,7 @@
 //	                ├─ schedule, calls      the mix, with watchers, cache and neighbour
 //	                ├─ sequential           or one client that waits for each response
 //	                ├─ upkeep               or an operator's work beside the mix
-//	                ├─ windows, usage       what happened in each window
+//	                ├─ windows              what happened in each window
 //	                ├─ counts               system calls, peer traffic and syncs
 //	                └─ afterwards           restart, snapshot, join, compacted size
 //	    figures, costs, tables, chart       the report
@@ -23,45 +23,22 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"os"
-	"os/signal"
-	"path/filepath"
 	"runtime/debug"
-	"syscall"
-	"time"
+
+	"stele.dev/benches/launcher"
 )
 
 func main() {
-	o, err := readOptions(os.Args[1:])
-	if errors.Is(err, flag.ErrHelp) {
-		return
-	}
-	if err != nil {
-		fmt.Fprintf(os.Stderr, "%v\n--help lists the options.\n", err)
-		os.Exit(2)
-	}
 	// The client shares the cores with the server, so it spends memory to save CPU time.
 	debug.SetGCPercent(800)
-	// A closed stdout must not end the program before it has removed the servers' data.
-	signal.Ignore(syscall.SIGPIPE)
-	signals := []os.Signal{syscall.SIGINT, syscall.SIGTERM}
-	if !signal.Ignored(syscall.SIGHUP) {
-		signals = append(signals, syscall.SIGHUP)
-	}
-	ctx, stop := signal.NotifyContext(context.Background(), signals...)
-	err = runAll(ctx, o)
-	stop()
-	if err != nil {
-		fmt.Fprintf(os.Stderr, "\nFAILED\n%v\n", err)
-		os.Exit(1)
-	}
+	launcher.Main(help, readOptions, runAll)
 }
 
 // runAll lets the targets take turns. A failed run does not stop the others.
 func runAll(ctx context.Context, o options) error {
-	if err := errors.Join(os.MkdirAll(o.out, 0o755), os.MkdirAll(o.data, 0o755)); err != nil {
+	if err := o.MakeFolders(); err != nil {
 		return err
 	}
 	if o.conditions != nil {
@@ -69,14 +46,14 @@ func runAll(ctx context.Context, o options) error {
 	}
 	var results []*result
 	var failures []error
-	for number := 1; number <= o.runs; number++ {
+	for number := 1; number <= o.Runs; number++ {
 		for _, p := range o.profiles {
 			for _, t := range o.targetsOf(p) {
 				if ctx.Err() != nil {
 					break
 				}
-				r := &result{Target: t.name, Profile: p.name, Members: o.members, HasTLS: o.hasTLS, Kubernetes: o.kubernetes, Run: number}
-				fmt.Printf("\n== %s, %s, %s, run %d of %d\n", t.name, o.title(p), o.setup(), number, o.runs)
+				r := &result{Target: t.Name, Profile: p.name, Members: o.members, HasTLS: o.hasTLS, Kubernetes: o.kubernetes, Run: number}
+				fmt.Printf("\n== %s, %s, %s, run %d of %d\n", t.Name, o.title(p), o.setup(), number, o.Runs)
 				if err := run(ctx, o, p, t, r); err != nil {
 					r.Failure = err.Error()
 					fmt.Printf("FAILED: %v\n", err)
@@ -90,7 +67,7 @@ func runAll(ctx context.Context, o options) error {
 			}
 		}
 	}
-	fmt.Printf("\n%s\nThe results and the servers' logs are in %s\n", summary(results), o.out)
+	fmt.Printf("\n%s\nThe results and the servers' logs are in %s\n", summary(results), o.Out)
 	return errors.Join(append(failures, ctx.Err())...)
 }
 
@@ -99,35 +76,9 @@ func save(o options, results []*result) error {
 	if err != nil {
 		return err
 	}
-	write := func(name, text string) error {
-		return os.WriteFile(filepath.Join(o.out, name), []byte(text), 0o644)
-	}
 	// Only runs with windows have a course over time to draw.
 	if !o.isSequential && !o.hasUpkeep {
-		err = write("kubernetes.svg", chart(results, o.caption()))
+		err = o.Save("kubernetes.svg", chart(results, o.caption()))
 	}
-	return errors.Join(err, write("kubernetes.json", string(text)), write("kubernetes.txt", summary(results)))
-}
-
-// sleep returns false if the context ends first.
-func sleep(ctx context.Context, length time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(length):
-		return true
-	}
-}
-
-// retry repeats the attempt until it succeeds, the patience is over, or the context ends.
-func retry(ctx context.Context, patience time.Duration, attempt func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-	for begun := time.Now(); ; {
-		err := attempt(ctx)
-		// The pauses grow, so that they add at most 2 % to a long time that is being measured.
-		if err == nil || !sleep(ctx, max(10*time.Millisecond, time.Since(begun)/50)) {
-			return err
-		}
-	}
+	return errors.Join(err, o.Save("kubernetes.json", string(text)), o.Save("kubernetes.txt", summary(results)))
 }

@@ -7,13 +7,12 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"os/exec"
 	"sync"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"stele.dev/launcher"
+	"stele.dev/benches/launcher"
 )
 
 const (
@@ -29,11 +28,9 @@ const (
 // limitNeighbour sets the rate as an operator would.
 func (c *cluster) limitNeighbour(ctx context.Context, rate string) error {
 	// The server refuses the command until it knows that all members support it.
-	return retry(ctx, 15*time.Second, func(context.Context) error {
-		command := exec.CommandContext(ctx, c.target.binary, "quota", "set", neighbourPrefix,
-			"--write-rate", rate, "--endpoints", c.url(c.clientAddress(0)))
-		command.Args = append(command.Args, c.clientFlags...)
-		command.Env = launcher.Environment()
+	return launcher.Retry(ctx, 15*time.Second, func(context.Context) error {
+		command := c.Target.Tool(ctx, "etcdctl", "quota", "set", neighbourPrefix, "--write-rate", rate, "--endpoints", c.ClientURL(0))
+		command.Args = append(command.Args, c.ClientFlags...)
 		if output, err := command.CombinedOutput(); err != nil {
 			return fmt.Errorf("%v: %w: %s", command, err, output)
 		}
@@ -43,7 +40,7 @@ func (c *cluster) limitNeighbour(ctx context.Context, rate string) error {
 
 // runNeighbour writes between the two times of the load.
 func runNeighbour(ctx context.Context, client *clientv3.Client, r *recorder, from, until time.Duration) {
-	if !sleep(ctx, from-r.now()) {
+	if !launcher.Sleep(ctx, from-r.now()) {
 		return
 	}
 	var writers sync.WaitGroup

@@ -4,25 +4,22 @@ package main
 
 import (
 	"cmp"
-	"errors"
 	"flag"
 	"fmt"
-	"io"
-	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"time"
+
+	"stele.dev/benches/launcher"
 )
 
-const usage = `Puts the load of a Kubernetes cluster on etcd and on stele.
+const help = `Puts the load of a Kubernetes cluster on etcd and on stele.
 Without options: 1,500 nodes, on three members with client and peer TLS.
 
-  --target LIST          etcd, former, stele, nothing (default: etcd,stele up to 1500, else stele)
-                         Their binaries: STELE_REFERENCE_ETCD, STELE_FORMER_BINARY, STELE_BINARY,
-                         STELE_NOTHING_BINARY. etcd and stele are also looked for in PATH.
+  --target LIST          etcd, former, stele, turns (default: etcd,stele up to 1500, else stele)
+                         Their binaries: STELE_REFERENCE_ETCD, STELE_FORMER_BINARY, STELE_BINARY.
+                         etcd and stele are also looked for in PATH.
                          The target turns is stele with --stele-take-turns=/registry/resourcequotas/.
-                         With nothing, all targets have one member, no TLS and the calls of 1.37.
   --profile LIST         500, 1500, 5000, million, large (default 1500)
   --kubernetes RELEASE   1.38: gets wait for the watch cache, and watches have no prev_kv (default)
                          1.37: gets fetch their values, and watches have prev_kv
@@ -81,38 +78,25 @@ make bench-turns lets clients race for one key, in the same way. Its defaults ar
 `
 
 type options struct {
-	targets                        map[string][]target
-	profiles                       []profile
-	conditions                     []condition
-	kubernetes                     string
-	members, runs, port            int
-	duration, window, eventTTL     time.Duration
-	hasTLS, hasTracepoints         bool
-	isSequential, hasUpkeep        bool
-	isCold, hasThreads             bool
-	hasNeighbour, hasAfterwards    bool
-	neighbourRate, keep, data, out string
-	steleFlags                     []string
-}
-
-// target is a kind of server, and the binary that runs it.
-type target struct{ name, binary string }
-
-func (t target) stores() bool  { return t.name != "nothing" }
-func (t target) isStele() bool { return t.name == "stele" || t.name == "former" || t.name == "turns" }
-
-var binaryVariables = map[string]string{
-	"etcd":    "STELE_REFERENCE_ETCD",
-	"former":  "STELE_FORMER_BINARY",
-	"stele":   "STELE_BINARY",
-	"turns":   "STELE_BINARY",
-	"nothing": "STELE_NOTHING_BINARY",
+	launcher.Options
+	targets                     map[string][]launcher.Target
+	profiles                    []profile
+	conditions                  []condition
+	kubernetes                  string
+	members                     int
+	duration, window, eventTTL  time.Duration
+	hasTLS, hasTracepoints      bool
+	isSequential, hasUpkeep     bool
+	isCold, hasThreads          bool
+	hasNeighbour, hasAfterwards bool
+	neighbourRate, keep         string
+	steleFlags                  launcher.Repeated
 }
 
 func readOptions(arguments []string) (options, error) {
-	o := options{targets: map[string][]target{}}
+	o := options{targets: map[string][]launcher.Target{}}
+	o.Options = launcher.Options{Runs: 1, Port: 12700, Out: "kubernetes-results"}
 	set := flag.NewFlagSet("kubeload", flag.ContinueOnError)
-	set.SetOutput(io.Discard)
 	targets, names := set.String("target", "", ""), set.String("profile", "1500", "")
 	compaction, list := set.Duration("compaction", 0, ""), set.Duration("list", 0, "")
 	scale := set.Float64("scale", 1, "")
@@ -121,8 +105,6 @@ func readOptions(arguments []string) (options, error) {
 	set.BoolVar(&o.isSequential, "sequential", false, "")
 	set.StringVar(&o.kubernetes, "kubernetes", currentKubernetes, "")
 	set.IntVar(&o.members, "members", 3, "")
-	set.IntVar(&o.runs, "runs", 1, "")
-	set.IntVar(&o.port, "port", 12700, "")
 	set.DurationVar(&o.duration, "duration", 2*time.Minute, "")
 	set.DurationVar(&o.window, "window", 30*time.Second, "")
 	set.DurationVar(&o.eventTTL, "event-ttl", 5*time.Minute, "")
@@ -133,20 +115,12 @@ func readOptions(arguments []string) (options, error) {
 	set.BoolVar(&o.hasUpkeep, "upkeep", false, "")
 	set.StringVar(&o.neighbourRate, "neighbour-rate", "", "")
 	set.StringVar(&o.keep, "keep", "", "")
-	set.StringVar(&o.data, "data", os.TempDir(), "")
-	set.StringVar(&o.out, "out", "kubernetes-results", "")
 	set.Func("conditions", "", func(text string) (err error) {
 		o.conditions, err = findConditions(text)
 		return err
 	})
-	set.Func("stele-flag", "", func(text string) error {
-		o.steleFlags = append(o.steleFlags, text)
-		return nil
-	})
-	if err := set.Parse(arguments); err != nil {
-		if errors.Is(err, flag.ErrHelp) {
-			fmt.Print(usage)
-		}
+	set.Var(&o.steleFlags, "stele-flag", "")
+	if err := o.Parse(set, arguments); err != nil {
 		return o, err
 	}
 	given := map[string]bool{}
@@ -164,12 +138,12 @@ func readOptions(arguments []string) (options, error) {
 	o.hasNeighbour = o.hasNeighbour || o.neighbourRate != ""
 	o.window = min(o.window, o.duration)
 	o.hasTLS, o.hasTracepoints = !*noTLS, !*noTracepoints
-	if err := o.adapt(given, slices.Contains(strings.Split(*targets, ","), "nothing")); err != nil {
-		return o, err
+	if o.isSequential {
+		if err := o.adaptToSequential(given); err != nil {
+			return o, err
+		}
 	}
 	switch {
-	case set.NArg() > 0:
-		return o, fmt.Errorf("%q is not an option; options begin with --", set.Arg(0))
 	case !(*scale >= 0.01 && *scale <= 10):
 		return o, fmt.Errorf("--scale %v: choose a factor from 0.01 to 10", *scale)
 	case *compaction < 0 || *list < 0:
@@ -203,25 +177,8 @@ func readOptions(arguments []string) (options, error) {
 	return o, o.findTargets()
 }
 
-// adapt sets the defaults that depend on the target nothing and on --sequential.
-func (o *options) adapt(given map[string]bool, hasNothing bool) error {
-	if hasNothing {
-		if o.isSequential {
-			return errors.New("--sequential checks stored values: leave out the target nothing")
-		}
-		if o.hasTLS = false; !given["members"] {
-			o.members = 1
-		}
-		if !given["kubernetes"] {
-			o.kubernetes = olderKubernetes
-		}
-		if o.kubernetes == currentKubernetes {
-			return errors.New("the target nothing cannot keep a watch cache current: leave it out, or use --kubernetes 1.37")
-		}
-	}
-	if !o.isSequential {
-		return nil
-	}
+// adaptToSequential sets the defaults of --sequential, and refuses the options that it would ignore.
+func (o *options) adaptToSequential(given map[string]bool) error {
 	const ofTheMix = "profile kubernetes scale window compaction list paged incompressible event-ttl cold threads neighbour neighbour-rate afterwards keep"
 	for name := range strings.FieldsSeq(ofTheMix) {
 		if given[name] {
@@ -242,9 +199,6 @@ func (o *options) adaptToConditions(set *flag.FlagSet, given map[string]bool) er
 		if given[name] {
 			return fmt.Errorf("--%s has no effect with --conditions: leave it out", name)
 		}
-	}
-	if strings.Contains(set.Lookup("target").Value.String(), "nothing") {
-		return errors.New("--conditions needs three members: leave out the target nothing")
 	}
 	if names := set.Lookup("profile").Value.String(); strings.Contains(names, ",") {
 		return fmt.Errorf("--profile %s: choose one profile with --conditions", names)
@@ -278,10 +232,6 @@ func (o options) check() error {
 		return fmt.Errorf("--members %d: choose 1 or 3", o.members)
 	case !o.isSequential && o.kubernetes != currentKubernetes && o.kubernetes != olderKubernetes:
 		return fmt.Errorf("--kubernetes %q: choose 1.38 or 1.37", o.kubernetes)
-	case o.runs < 1:
-		return fmt.Errorf("--runs %d: choose at least 1", o.runs)
-	case o.port < 1 || o.port > 65528:
-		return fmt.Errorf("--port %d: choose a port from 1 to 65528", o.port)
 	case o.window < time.Second || o.duration%o.window != 0:
 		return fmt.Errorf("--duration %v must be a multiple of --window %v, and both at least 1s", o.duration, o.window)
 	case o.eventTTL < 10*time.Second:
@@ -294,27 +244,16 @@ func (o options) check() error {
 
 func (o options) findTargets() error {
 	for _, p := range o.profiles {
-		var found []target
-		for name := range strings.SplitSeq(p.targets, ",") {
-			variable, isKnown := binaryVariables[name]
-			if !isKnown {
-				return fmt.Errorf("--target %q: choose from etcd, former, stele, turns and nothing", name)
-			}
-			if name == "nothing" && o.members > 1 {
-				return errors.New("the target nothing is a single server: leave it out, or use --members 1")
-			}
-			binary, err := exec.LookPath(cmp.Or(os.Getenv(variable), name))
-			if err != nil {
-				return fmt.Errorf("set %s to the binary of the target %s: %w", variable, name, err)
-			}
-			found = append(found, target{name, binary})
+		found, err := launcher.FindTargets(strings.Split(p.targets, ",")...)
+		if err != nil {
+			return err
 		}
 		o.targets[p.name] = found
 	}
 	return nil
 }
 
-func (o options) targetsOf(p profile) []target { return o.targets[p.name] }
+func (o options) targetsOf(p profile) []launcher.Target { return o.targets[p.name] }
 
 func (o options) windows() int { return int(o.duration / o.window) }
 
@@ -351,8 +290,8 @@ func (o options) caption() string {
 		parts = append(parts, "a runaway writer in the second half")
 	}
 	parts = append(parts, fmt.Sprintf("windows of %.0f s", o.window.Seconds()))
-	if o.runs > 1 {
-		parts = append(parts, fmt.Sprintf("medians of %d runs", o.runs))
+	if o.Runs > 1 {
+		parts = append(parts, fmt.Sprintf("medians of %d runs", o.Runs))
 	}
 	return strings.Join(parts, "; ")
 }

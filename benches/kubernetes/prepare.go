@@ -27,7 +27,7 @@ func prepare(ctx context.Context, o options, p profile, c *cluster, d *dataset) 
 	}
 	// The name has all that the data depends on, except for the server's build and flags.
 	kept := filepath.Join(o.keep, fmt.Sprintf("%s-%s-%dpods-%dmembers-port%d-%08x",
-		c.target.name, p.name, p.pods, c.size, c.port, crc32.ChecksumIEEE(samplesFile)))
+		c.Target.Name, p.name, p.pods, c.Size, c.Port, crc32.ChecksumIEEE(samplesFile)))
 	if o.hasTLS {
 		kept += "-tls"
 	}
@@ -39,7 +39,7 @@ func prepare(ctx context.Context, o options, p profile, c *cluster, d *dataset) 
 	}
 	if _, err := os.Stat(kept); err == nil {
 		fmt.Printf("copying %s\n", kept)
-		return copyFolder(ctx, kept, c.dir)
+		return copyFolder(ctx, kept, c.Dir)
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -54,7 +54,7 @@ func prepare(ctx context.Context, o options, p profile, c *cluster, d *dataset) 
 	if err != nil {
 		return err
 	}
-	if err := copyFolder(ctx, c.dir, partial); err != nil {
+	if err := copyFolder(ctx, c.Dir, partial); err != nil {
 		return errors.Join(err, os.RemoveAll(partial))
 	}
 	return os.Rename(partial, kept)
@@ -70,10 +70,10 @@ func copyFolder(ctx context.Context, from, to string) error {
 }
 
 func loadAndStop(ctx context.Context, c *cluster, d *dataset) error {
-	if err := c.start(ctx); err != nil {
+	if err := c.Start(ctx); err != nil {
 		return err
 	}
-	client, err := c.connect(ctx, 0)
+	client, err := c.Connect(ctx, 0)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,9 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/report"
 )
 
 const (
@@ -34,22 +37,22 @@ var clientsPerAPIServer = []int{1, 4, 16}
 func (t *trial) quotaOnOwnMembers(ctx context.Context) error {
 	c := t.cluster
 	var endpoints [][]string
-	for member := range c.size {
-		endpoints = append(endpoints, []string{c.url(c.clientAddress(member))})
+	for member := range c.Size {
+		endpoints = append(endpoints, []string{c.ClientURL(member)})
 	}
 	return t.raceForQuota(ctx, endpoints)
 }
 
 func (t *trial) quotaOnAllMembers(ctx context.Context) error {
 	c := t.cluster
-	endpoints := make([][]string, c.size)
+	endpoints := make([][]string, c.Size)
 	for server := range endpoints {
-		for member := range c.size {
+		for member := range c.Size {
 			address, err := c.forwardFrom(ctx, ownAddress(server), member)
 			if err != nil {
 				return err
 			}
-			endpoints[server] = append(endpoints[server], c.url(address))
+			endpoints[server] = append(endpoints[server], "http://"+address)
 		}
 	}
 	return t.raceForQuota(ctx, endpoints)
@@ -73,7 +76,7 @@ func (t *trial) raceForQuota(ctx context.Context, endpoints [][]string) error {
 	}
 
 	// Starting the API servers may have kept the leader from its heartbeats.
-	if _, err := t.cluster.leadFromFirst(ctx); err != nil {
+	if _, err := t.cluster.LeadFromFirst(ctx); err != nil {
 		return err
 	}
 	if _, err := t.race(ctx, quotaWarmUpTime, creators(servers, 1, newRecorder())); err != nil {
@@ -100,7 +103,7 @@ func createQuota(ctx context.Context, servers []*apiServer) error {
 		return err
 	}
 	for _, server := range servers {
-		if err := retry(ctx, callTimeout, server.checkCharging); err != nil {
+		if err := launcher.Retry(ctx, callTimeout, server.checkCharging); err != nil {
 			return err
 		}
 	}
@@ -134,7 +137,7 @@ func (t *trial) quotaRound(ctx context.Context, servers []*apiServer, clients in
 	refusals := float64(r.latency("refused").Calls)
 	label := fmt.Sprintf("%d x %d clients", len(servers), clients)
 	t.report(label+": created, refused", "", successes, refusals)
-	t.reportWithGoal(label+": refused, %", &fewRefusals, 100*ratio(refusals, successes+refusals))
+	t.reportWithGoal(label+": refused, %", &fewRefusals, 100*report.Ratio(refusals, successes+refusals))
 	t.reportSmallestShare(label, countCalls(r, names))
 	t.reportWithGoal(label+": created a second", &mostOfTheRate, successes/result.seconds)
 	t.report(label+": median, p99, ms", "", created.P50, created.P99)

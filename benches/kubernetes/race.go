@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"stele.dev/benches/report"
 )
 
 // The target turns takes turns on these keys. The plain clients' keys have this prefix too.
@@ -38,7 +40,7 @@ func (t *trial) race(ctx context.Context, duration time.Duration, clients []step
 		loops.Go(func() {
 			for ctx.Err() == nil && time.Since(begun) < duration {
 				if err := client(limited); err != nil {
-					t.cluster.abort(err)
+					t.cluster.Abort(err)
 				}
 			}
 		})
@@ -55,10 +57,10 @@ func (t *trial) race(ctx context.Context, duration time.Duration, clients []step
 
 func (t *trial) readTurns(ctx context.Context) (waits, expired float64, err error) {
 	c := t.cluster
-	if c.target.name != "turns" {
+	if c.Target.Name != "turns" {
 		return math.NaN(), math.NaN(), nil
 	}
-	for member := range c.size {
+	for member := range c.Size {
 		memberWaits, err := c.metric(ctx, member, "stele_turn_waits_total")
 		if err != nil {
 			return 0, 0, err
@@ -76,7 +78,7 @@ func (t *trial) reportTurns(label string, r round) {
 }
 
 func (t *trial) reportSmallestShare(label string, successes []float64) {
-	t.reportWithGoal(label+": smallest share, %", &fairShare, 100*ratio(slices.Min(successes), total(successes)))
+	t.reportWithGoal(label+": smallest share, %", &fairShare, 100*report.Ratio(slices.Min(successes), total(successes)))
 }
 
 // countCalls returns the number of calls of each kind.

@@ -18,6 +18,9 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/proc"
+	"stele.dev/benches/report"
 )
 
 const (
@@ -56,7 +59,7 @@ func (t *trial) halfCPU(ctx context.Context) (err error) {
 			err = errors.Join(err, os.Remove(group))
 		}
 	}()
-	for range c.size {
+	for range c.Size {
 		if err := c.addHalfCPUGroup(); err != nil {
 			return fmt.Errorf("%w; run as root, or set STELE_BENCH_CGROUP to a cpu cgroup that you may write", err)
 		}
@@ -68,11 +71,11 @@ func (t *trial) halfCPU(ctx context.Context) (err error) {
 		return err
 	}
 
-	var r procReader
 	counters := filepath.Join(c.cgroups[leader], "cpu.stat")
-	throttled := ratio(r.number(counters, "nr_throttled", 0), r.number(counters, "nr_periods", 0))
-	t.report("the leader's throttled periods, %", "", 100*throttled)
-	return r.err
+	throttled, throttledErr := proc.ReadNumber(counters, "nr_throttled")
+	periods, periodsErr := proc.ReadNumber(counters, "nr_periods")
+	t.report("the leader's throttled periods, %", "", 100*report.Ratio(throttled, periods))
+	return cmp.Or(throttledErr, periodsErr)
 }
 
 // addHalfCPUGroup allows 50 ms in each of the kernel's default periods of 100 ms.
@@ -100,17 +103,17 @@ func inCgroup(group string, command *exec.Cmd) *exec.Cmd {
 func (t *trial) startWithoutDelays(ctx context.Context) error {
 	c := t.cluster
 	c.link, c.disks = nil, nil
-	c.flags = slices.DeleteFunc(c.flags, func(flag string) bool { return flag == largeQuotaFlag })
-	if err := c.start(ctx); err != nil {
+	c.Flags = slices.DeleteFunc(c.Flags, func(flag string) bool { return flag == launcher.LargeQuotaFlag })
+	if err := c.Start(ctx); err != nil {
 		return err
 	}
-	_, err := c.leadFromFirst(ctx)
+	_, err := c.LeadFromFirst(ctx)
 	return err
 }
 
 // listDeleteAndSwap swaps last, because a faster server makes more swaps and so has more history.
 func (t *trial) listDeleteAndSwap(ctx context.Context) error {
-	client, err := t.cluster.connect(ctx, leader)
+	client, err := t.cluster.Connect(ctx, leader)
 	if err != nil {
 		return err
 	}

@@ -46,17 +46,17 @@ func (s *sequentialClient) get(ctx context.Context, number int) error {
 }
 
 func runSequential(ctx context.Context, o options, c *cluster, out *result) error {
-	if err := c.start(ctx); err != nil {
+	if err := c.Start(ctx); err != nil {
 		return err
 	}
-	term, err := c.leadFromFirst(ctx)
+	term, err := c.LeadFromFirst(ctx)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*(o.duration+callTimeout))
 	defer cancel()
-	follower, s := c.size-1, &sequentialClient{}
-	if s.Client, err = c.connect(ctx, follower); err != nil {
+	follower, s := c.Size-1, &sequentialClient{}
+	if s.Client, err = c.Connect(ctx, follower); err != nil {
 		return err
 	}
 	defer s.Close()
@@ -89,7 +89,7 @@ func runSequential(ctx context.Context, o options, c *cluster, out *result) erro
 		out.Sequential[kind] = w
 		fmt.Printf("%.0f %ss a second\n", w.calls()/w.Seconds, kind)
 	}
-	status, err := s.Status(ctx, c.clientAddress(follower))
+	status, err := s.Status(ctx, c.ClientAddress(follower))
 	if err == nil && status.RaftTerm != term {
 		return fmt.Errorf("the term went from %d to %d, so the client's member may have led; run again", term, status.RaftTerm)
 	}

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/report"
 )
 
 const (
@@ -49,7 +51,7 @@ func (t *trial) slowDisk(ctx context.Context, member int) error {
 			before, after := healthy.recorder.latency(kind), slow.recorder.latency(kind)
 			t.reportLatency(kind+", healthy", kind, before)
 			t.reportLatency(kind+", slow", kind, after)
-			t.report(kind+", slow p99 / healthy p99", "", ratio(after.P99, before.P99))
+			t.report(kind+", slow p99 / healthy p99", "", report.Ratio(after.P99, before.P99))
 			// A flush pauses calls too rarely to show in the p99.
 			t.report(kind+": slowest healthy, slow, ms", "", before.Max, after.Max)
 		}
@@ -66,35 +68,35 @@ func (t *trial) stall(ctx context.Context) error {
 		var probes sync.WaitGroup
 		probes.Go(func() { one, oneErr = t.probe(ctx, d, duration, follower) })
 		probes.Go(func() { all, allErr = t.probe(ctx, d, duration, leader, follower, otherFollower) })
-		sleep(ctx, stallMargin)
+		launcher.Sleep(ctx, stallMargin)
 		t.cluster.disks[follower].stall(t.options.duration)
 		probes.Wait()
 		if err := errors.Join(oneErr, allErr); err != nil {
 			return err
 		}
 
-		report := func(client string, m *mix) {
+		reportClient := func(client string, m *mix) {
 			for _, kind := range probeKinds {
 				t.report(client+": slowest "+kind+", ms", minimumOf(kind), m.recorder.latency(kind).Max)
 			}
 			t.reportFailures(client, m)
 		}
-		report("client of that member", one)
-		report("client of all members", all)
+		reportClient("client of that member", one)
+		reportClient("client of all members", all)
 		return nil
 	})
 }
 
 // underLoad starts the cluster, and plays the profile's load beside the work.
 func (t *trial) underLoad(ctx context.Context, duration time.Duration, work func(*dataset) error) (err error) {
-	m := newMix(t.options, t.cluster.target)
+	m := newMix(t.options)
 	if m.dataset, err = t.startLoaded(ctx); err != nil {
 		return err
 	}
 	defer m.disconnect()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if err := getReady(ctx, t.cluster, m, t.cluster.size); err != nil {
+	if err := getReady(ctx, t.cluster, m, t.cluster.Size); err != nil {
 		return err
 	}
 
@@ -117,7 +119,7 @@ func (t *trial) underLoad(ctx context.Context, duration time.Duration, work func
 
 // probe returns when its calls have ended and their events have arrived. It writes node leases.
 func (t *trial) probe(ctx context.Context, d *dataset, duration time.Duration, members ...int) (*mix, error) {
-	client, err := t.cluster.connect(ctx, members...)
+	client, err := t.cluster.Connect(ctx, members...)
 	if err != nil {
 		return nil, err
 	}
@@ -126,7 +128,7 @@ func (t *trial) probe(ctx context.Context, d *dataset, duration time.Duration, m
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	m := &mix{recorder: newRecorder(), stores: true}
+	m := &mix{recorder: newRecorder()}
 	r := &resource{
 		name:    "swap",
 		prefix:  fmt.Sprintf("/probe/%x/", rand.Uint64()),

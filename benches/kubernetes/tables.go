@@ -4,10 +4,10 @@ package main
 
 import (
 	"fmt"
-	"math"
 	"slices"
-	"strconv"
 	"strings"
+
+	"stele.dev/benches/report"
 )
 
 func windowHeading() string {
@@ -21,10 +21,10 @@ func windowHeading() string {
 func windowRow(w window) string {
 	text := fmt.Sprintf("%6.0f", w.EndSeconds)
 	for _, kind := range frequentKinds {
-		text += fmt.Sprintf("%9s", number(p99(kind)(w)))
+		text += fmt.Sprintf("%9s", report.Number(p99(kind)(w)))
 	}
 	text += fmt.Sprintf("%7.1f%7.1f%8.0f%8.0f%8.0f%9s%9s%8d", w.ServerCPU, w.ClientCPU, memoryMB(w), storeMB(w),
-		w.LogBytes/megabyte, number(writtenPerByte(w)), number(ratio(w.DirtiedBytes, w.ValueBytes)), w.Failures)
+		w.LogBytes/megabyte, report.Number(writtenPerByte(w)), report.Number(report.Ratio(w.DirtiedBytes, w.ValueBytes)), w.Failures)
 	if w.HasNeighbour {
 		text += fmt.Sprintf("  neighbour: %.1f MB/s, %d refused", w.NeighbourRate/megabyte, w.NeighbourRefusals)
 	}
@@ -34,50 +34,33 @@ func windowRow(w window) string {
 // summary has a column for each series. Then come the ratios to etcd, and of a million pods to 5,000 nodes.
 func summary(results []*result) string {
 	all := groupRuns(results)
-	var names []string
-	values := map[*series]map[string][]float64{}
+	var figures report.Figures
+	var columns []string
+	var comparisons []report.Comparison
+	failed := []string{"failed runs"}
 	for _, s := range all {
-		values[s] = map[string][]float64{}
+		column := s.label(all)
+		columns = append(columns, column)
+		failures := 0
 		for _, r := range s.runs {
 			for _, f := range figuresOf(r) {
-				if math.IsNaN(f.value) {
-					continue
-				}
-				if !slices.Contains(names, f.name) {
-					names = append(names, f.name)
-				}
-				values[s][f.name] = append(values[s][f.name], f.value)
+				figures.Add(f.name, column, f.value)
+			}
+			if r.Failure != "" {
+				failures++
 			}
 		}
-	}
-	heading, failed := []string{""}, []string{"failed runs"}
-	var pairs [][2]*series
-	for _, s := range all {
-		heading = append(heading, s.label(all))
-		count := len(slices.DeleteFunc(slices.Clone(s.runs), func(r *result) bool { return r.Failure == "" }))
-		failed = append(failed, fmt.Sprintf("%d of %d", count, len(s.runs)))
+		failed = append(failed, fmt.Sprintf("%d of %d", failures, len(s.runs)))
+
 		if base := findSeries(all, "etcd", s.profile); base != nil && base != s {
-			pairs = append(pairs, [2]*series{s, base})
+			comparisons = append(comparisons, report.Comparison{Own: column, Base: base.label(all)})
 		}
 		if base := findSeries(all, s.target, "5000"); base != nil && s.profile == "million" {
-			pairs = append(pairs, [2]*series{s, base})
+			comparisons = append(comparisons, report.Comparison{Own: column, Base: base.label(all)})
 		}
 	}
-	for _, pair := range pairs {
-		heading = append(heading, pair[0].label(all)+" / "+pair[1].label(all))
-	}
-	rows := [][]string{heading, failed}
-	for _, name := range names {
-		row := []string{name}
-		for _, s := range all {
-			row = append(row, number(median(values[s][name])))
-		}
-		for _, pair := range pairs {
-			row = append(row, number(ratio(median(values[pair[0]][name]), median(values[pair[1]][name]))))
-		}
-		rows = append(rows, row)
-	}
-	return "Medians of the runs. A run's latency is that of its median window.\n\n" + align(rows) + missingCounts(results) + threadTables(all)
+	rows := slices.Insert(figures.Table("", columns, comparisons), 1, failed)
+	return "Medians of the runs. A run's latency is that of its median window.\n\n" + report.Align(rows) + missingCounts(results) + threadTables(all)
 }
 
 func missingCounts(results []*result) string {
@@ -96,41 +79,9 @@ func threadTables(all []*series) (text string) {
 		for _, s := range all {
 			if rows := s.threadCosts(noun); rows != nil {
 				heading := []string{"threads of " + s.label(all), "CPU per " + noun + ", us", "sleeps per " + noun}
-				text += "\n" + align(slices.Insert(rows, 0, heading))
+				text += "\n" + report.Align(slices.Insert(rows, 0, heading))
 			}
 		}
 	}
 	return text
-}
-
-// align puts the first column on the left, and the others on the right.
-func align(rows [][]string) string {
-	widths := make([]int, len(rows[0]))
-	for _, row := range rows {
-		for i, cell := range row {
-			widths[i] = max(widths[i], len(cell))
-		}
-	}
-	var text strings.Builder
-	for _, row := range rows {
-		fmt.Fprintf(&text, "%-*s", widths[0], row[0])
-		for i, cell := range row[1:] {
-			fmt.Fprintf(&text, "%*s", widths[i+1]+3, cell)
-		}
-		text.WriteByte('\n')
-	}
-	return text.String()
-}
-
-// number shows about three digits.
-func number(value float64) string {
-	switch {
-	case math.IsNaN(value):
-		return "-"
-	case value >= 100 || value == 0:
-		return strconv.FormatFloat(value, 'f', 0, 64)
-	case value >= 10:
-		return strconv.FormatFloat(value, 'f', 1, 64)
-	}
-	return strconv.FormatFloat(value, 'f', 2, 64)
 }

@@ -14,6 +14,7 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+	"stele.dev/benches/proc"
 )
 
 const tracingDir = "/sys/kernel/tracing"
@@ -38,7 +39,7 @@ func trace(pids []int, tracepoints ...string) (t tracer, err error) {
 }
 
 func (t *tracer) open(pids []int, tracepoints []string) error {
-	threads, err := threadIDs(pids...)
+	threads, err := proc.ThreadIDs(pids...)
 	if err != nil {
 		return err
 	}
@@ -62,7 +63,7 @@ func (t *tracer) open(pids []int, tracepoints []string) error {
 			*t = append(*t, counter)
 		}
 	}
-	later, err := threadIDs(pids...)
+	later, err := proc.ThreadIDs(pids...)
 	if err == nil && !slices.Equal(threads, later) {
 		return errThreadsChanged
 	}

@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
+	"stele.dev/benches/report"
 )
 
 func must[T any](value T, err error) T {
@@ -87,21 +88,11 @@ func TestTheCodecKeepsEverythingButValues(t *testing.T) {
 	}
 }
 
-func TestPercentilesAreMeasuredValues(t *testing.T) {
-	var times []time.Duration
-	for i := range 200 {
-		times = append(times, time.Duration(200-i)*time.Second)
-	}
-	if got := latencyOf(times); got != (latency{200, 100_500, 100_000, 198_000, 200_000}) {
-		t.Errorf("%+v", got)
-	}
-}
-
 func TestTheReportHasMediansAndRatios(t *testing.T) {
 	run := func(target string, p99s ...float64) *result {
 		r := &result{Target: target, Profile: "1500"}
 		for i, p99 := range p99s {
-			r.Windows = append(r.Windows, window{EndSeconds: float64(30 * (i + 1)), Latencies: map[string]latency{"get": {P99: p99}}, HasNeighbour: i == 3})
+			r.Windows = append(r.Windows, window{EndSeconds: float64(30 * (i + 1)), Latencies: map[string]report.Latency{"get": {P99: p99}}, HasNeighbour: i == 3})
 		}
 		return r
 	}
@@ -120,18 +111,15 @@ func TestTheReportHasMediansAndRatios(t *testing.T) {
 
 func TestBadOptionsAreNamed(t *testing.T) {
 	for arguments, part := range map[string]string{
-		"--profile 7":                        `--profile "7"`,
-		"--kubernetes 1.2":                   `--kubernetes "1.2"`,
-		"--kubernetes 1.38 --target nothing": "use --kubernetes 1.37",
-		"--members 2":                        "--members 2",
-		"--duration 45s":                     "multiple of --window",
-		"--duration 0s":                      "at least 1s",
-		"--duration 20s --neighbour":         "two windows",
-		"--target other":                     `--target "other"`,
-		"--target nothing --members 3":       "single server",
-		"--sequential --cold":                "--cold has no effect",
-		"--sequential --target nothing":      "leave out the target",
-		"stele":                              "not an option",
+		"--profile 7":                `--profile "7"`,
+		"--kubernetes 1.2":           `--kubernetes "1.2"`,
+		"--members 2":                "--members 2",
+		"--duration 45s":             "multiple of --window",
+		"--duration 0s":              "at least 1s",
+		"--duration 20s --neighbour": "two windows",
+		"--target other":             `--target "other"`,
+		"--sequential --cold":        "--cold has no effect",
+		"stele":                      "not an option",
 	} {
 		if _, err := readOptions(strings.Fields(arguments)); err == nil || !strings.Contains(err.Error(), part) {
 			t.Errorf("%s: %v", arguments, err)

@@ -13,7 +13,6 @@ import (
 	"hash/crc32"
 	"math"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -23,7 +22,9 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sys/unix"
-	"stele.dev/launcher"
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/proc"
+	"stele.dev/benches/report"
 )
 
 const (
@@ -43,7 +44,7 @@ type upkeepStep struct {
 	Name    string  `json:"name"`
 	Seconds float64 `json:"seconds"`
 	// Of the pods' writes. They have no calls if none has ended during the step.
-	Writes latency `json:"writes"`
+	Writes report.Latency `json:"writes"`
 	// Of all calls and watch events.
 	SlowestMillis float64 `json:"slowest_ms"`
 	Failures      int     `json:"failures"`
@@ -84,10 +85,10 @@ func runUpkeep(ctx context.Context, p profile, c *cluster, m *mix, out *result) 
 	ctx, cancel := context.WithCancel(ctx)
 	defer m.disconnect()
 	defer cancel()
-	if err := getReady(ctx, c, m, c.size-1); err != nil {
+	if err := getReady(ctx, c, m, c.Size-1); err != nil {
 		return err
 	}
-	client, err := c.connect(ctx, leader)
+	client, err := c.Connect(ctx, leader)
 	if err != nil {
 		return err
 	}
@@ -97,7 +98,7 @@ func runUpkeep(ctx context.Context, p profile, c *cluster, m *mix, out *result) 
 	var load sync.WaitGroup
 	m.recorder.begin()
 	load.Go(func() {
-		s := &schedule{recorder: m.recorder, abort: c.abort, stop: stop}
+		s := &schedule{recorder: m.recorder, abort: c.Abort, stop: stop}
 		s.play(ctx, m.activities(p), math.MaxInt64)
 	})
 
@@ -135,11 +136,11 @@ func (u *upkeep) runSteps(ctx context.Context) error {
 func (u *upkeep) measure(ctx context.Context, name string, run func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	before, err := u.client.Status(ctx, u.cluster.clientAddress(leader))
+	before, err := u.client.Status(ctx, u.cluster.ClientAddress(leader))
 	if err != nil {
 		return err
 	}
-	if _, err := u.cluster.takePeakMemory(); err != nil {
+	if _, err := proc.TakePeakMemory(u.cluster.Pids()...); err != nil {
 		return err
 	}
 
@@ -152,36 +153,36 @@ func (u *upkeep) measure(ctx context.Context, name string, run func(context.Cont
 	times, failures := u.mix.recorder.takeWindow()
 	step.Failures = failures
 	for kind, each := range times {
-		ofKind := latencyOf(each)
+		ofKind := report.LatencyOf(each)
 		step.SlowestMillis = max(step.SlowestMillis, ofKind.Max)
 		if kind == "pod" {
 			step.Writes = ofKind
 		}
 	}
 
-	after, err := u.client.Status(ctx, u.cluster.clientAddress(leader))
+	after, err := u.client.Status(ctx, u.cluster.ClientAddress(leader))
 	if err != nil {
 		return err
 	}
 	step.Elections = after.RaftTerm - before.RaftTerm
-	memory, err := u.cluster.takePeakMemory()
+	memory, err := proc.TakePeakMemory(u.cluster.Pids()...)
 	if err != nil {
 		return err
 	}
 	step.MemoryBytes = memory
 
 	u.out.Upkeep = append(u.out.Upkeep, step)
-	fmt.Printf("%s: %s s, %d failed calls\n", name, number(step.Seconds), step.Failures)
+	fmt.Printf("%s: %s s, %d failed calls\n", name, report.Number(step.Seconds), step.Failures)
 	return nil
 }
 
 func (u *upkeep) wait(ctx context.Context) error {
-	sleep(ctx, undisturbedTime)
-	files, err := u.cluster.usedBytes(storeFolder)
+	launcher.Sleep(ctx, undisturbedTime)
+	files, err := u.cluster.UsedBytes(launcher.StoreFolder)
 	if err != nil {
 		return err
 	}
-	fmt.Printf("the three stores have %s GB of files\n", number(files/1e9))
+	fmt.Printf("the three stores have %s GB of files\n", report.Number(files/1e9))
 	return nil
 }
 
@@ -194,19 +195,15 @@ func (u *upkeep) streamSnapshot(ctx context.Context) error {
 	if podBytes := int64(u.profile.pods) * int64(u.profile.podBytes); length < podBytes {
 		return fmt.Errorf("it has %d bytes, but the pods alone have %d", length, podBytes)
 	}
-	fmt.Printf("the snapshot has %s GB\n", number(float64(length)/1e9))
+	fmt.Printf("the snapshot has %s GB\n", report.Number(float64(length)/1e9))
 	return nil
 }
 
 func (u *upkeep) checkCluster(ctx context.Context) error {
 	c := u.cluster
-	var endpoints []string
-	for member := range c.size {
-		endpoints = append(endpoints, c.url(c.clientAddress(member)))
-	}
-	command := exec.CommandContext(ctx, c.target.binary, "check", "cluster", "--endpoints", strings.Join(endpoints, ","))
-	command.Args = append(command.Args, c.clientFlags...)
-	command.Env = append(launcher.Environment(), "TMPDIR="+c.dir)
+	command := c.Target.Tool(ctx, "etcdctl", "check", "cluster", "--endpoints", strings.Join(c.ClientURLs(), ","))
+	command.Args = append(command.Args, c.ClientFlags...)
+	command.Env = append(command.Env, "TMPDIR="+c.Dir)
 	command.Stdout = os.Stdout
 	command.Stderr = os.Stderr
 	return command.Run()
@@ -215,10 +212,10 @@ func (u *upkeep) checkCluster(ctx context.Context) error {
 // spareFollowerID returns the spare member's id, once the first member leads. After an election, a
 // step would otherwise kill the leader, or ask a follower to hand over the leadership.
 func (u *upkeep) spareFollowerID(ctx context.Context) (uint64, error) {
-	if _, err := u.cluster.leadFromFirst(ctx); err != nil {
+	if _, err := u.cluster.LeadFromFirst(ctx); err != nil {
 		return 0, err
 	}
-	status, err := u.client.Status(ctx, u.cluster.clientAddress(spareMember))
+	status, err := u.client.Status(ctx, u.cluster.ClientAddress(spareMember))
 	if err != nil {
 		return 0, err
 	}
@@ -235,18 +232,18 @@ func (u *upkeep) replaceMember(ctx context.Context) error {
 	if err := c.Stop(spareMember, syscall.SIGKILL); err != nil {
 		return err
 	}
-	if err := os.RemoveAll(c.dataDir(spareMember)); err != nil {
+	if err := os.RemoveAll(c.DataDir(spareMember)); err != nil {
 		return err
 	}
 
 	if _, err := u.client.MemberRemove(ctx, spareID); err != nil {
 		return err
 	}
-	if _, err := u.client.MemberAdd(ctx, []string{c.url(c.peerAddress(spareMember))}); err != nil {
+	if _, err := u.client.MemberAdd(ctx, []string{c.PeerURL(spareMember)}); err != nil {
 		return err
 	}
 	// The new member may ask either member for the list, so both must have applied the change.
-	if _, err := c.awaitGet(ctx, follower, 0); err != nil {
+	if _, err := c.AwaitGet(ctx, follower, 0); err != nil {
 		return err
 	}
 	return u.startSpareMember(ctx)
@@ -264,7 +261,7 @@ func (u *upkeep) restartOverdueMember(ctx context.Context) error {
 	const format = `{"number":0,"complete_at":{"secs":%d,"nanos":0},"witnesses":[],"differing":[],"is_undecided":false}`
 	record := fmt.Sprintf(format, time.Now().Add(-25*time.Hour).Unix())
 	checksum := crc32.Checksum([]byte(record), crc32.MakeTable(crc32.Castagnoli))
-	path := filepath.Join(c.dataDir(spareMember), "member", storeFolder, "compared")
+	path := filepath.Join(c.DataDir(spareMember), "member", launcher.StoreFolder, "compared")
 	if err := os.WriteFile(path, fmt.Appendf(nil, "%s\n%08x\n", record, checksum), 0o600); err != nil {
 		return err
 	}
@@ -273,16 +270,16 @@ func (u *upkeep) restartOverdueMember(ctx context.Context) error {
 
 func (u *upkeep) startSpareMember(ctx context.Context) error {
 	c := u.cluster
-	log, err := os.Stat(c.LogFile(memberName(spareMember)))
+	log, err := os.Stat(c.LogFile(launcher.MemberName(spareMember)))
 	if err != nil {
 		return err
 	}
 	u.logOffset = log.Size()
 
-	if err := c.spawn(spareMember, c.size, "existing"); err != nil {
+	if err := c.Spawn(spareMember, c.Size, "existing"); err != nil {
 		return err
 	}
-	_, err = c.awaitGet(ctx, spareMember, u.mix.latest.Load())
+	_, err = c.AwaitGet(ctx, spareMember, u.mix.latest.Load())
 	return err
 }
 
@@ -298,7 +295,7 @@ func (u *upkeep) awaitComparisonStart(ctx context.Context) error {
 		return err
 	}
 
-	return retry(ctx, 2*time.Minute, func(ctx context.Context) error {
+	return launcher.Retry(ctx, 2*time.Minute, func(ctx context.Context) error {
 		overdue, err := c.metric(ctx, spareMember, "stele_hash_comparison_overdue_seconds")
 		if err == nil && overdue == 0 {
 			return errors.New("the member has not read its record")
@@ -309,13 +306,13 @@ func (u *upkeep) awaitComparisonStart(ctx context.Context) error {
 
 // awaitComparisonEnd follows the leader's log, because no metric shows a failed attempt.
 func (u *upkeep) awaitComparisonEnd(ctx context.Context) error {
-	path := u.cluster.LogFile(memberName(spareMember))
-	for sleep(ctx, 500*time.Millisecond) {
+	path := u.cluster.LogFile(launcher.MemberName(spareMember))
+	for launcher.Sleep(ctx, 500*time.Millisecond) {
 		log, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
-		// Earlier runs have written to the same file.
+		// Earlier starts have written to the same file.
 		for line := range strings.Lines(string(log[u.logOffset:])) {
 			if strings.Contains(line, "all members have the same hash") {
 				return nil

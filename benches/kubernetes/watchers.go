@@ -9,6 +9,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"stele.dev/benches/launcher"
 )
 
 type watcher struct {
@@ -89,7 +90,7 @@ func (w *watcher) follow(m *mix, responses clientv3.WatchChan) error {
 			revision, isPut := event.Kv.ModRevision, event.Type == clientv3.EventTypePut
 			// An expired lease deletes its events in one revision, which no client acknowledges.
 			isExpiry := !isPut && w.resource == m.events
-			if m.stores && (revision < last || revision == last && !isExpiry) {
+			if revision < last || revision == last && !isExpiry {
 				m.recorder.fail(fmt.Errorf("the event of %q at revision %d came after %d", event.Kv.Key, revision, last))
 			}
 			if !m.hasCache && !event.IsCreate() && len(event.PrevKv.GetValue()) == 0 {
@@ -117,7 +118,7 @@ func (w *watcher) requestProgress(c call) error {
 
 // checkWatchers waits until every watcher has the acknowledged changes. The writes must have ended.
 func (m *mix) checkWatchers(ctx context.Context) error {
-	return retry(ctx, callTimeout/2, func(context.Context) error {
+	return launcher.Retry(ctx, callTimeout/2, func(context.Context) error {
 		for _, w := range m.watchers {
 			seen, changes := &w.seen, &w.resource.changes
 			if seen.count.Load() != changes.count.Load() || seen.sum.Load() != changes.sum.Load() {

@@ -8,11 +8,15 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/proc"
+	"stele.dev/benches/report"
 )
 
 // The kinds of call, in the order of the report. The first ones are frequent enough for a p99 in
@@ -28,17 +32,17 @@ var (
 const maxShownFailures = 5
 
 type window struct {
-	EndSeconds float64            `json:"end_seconds"`
-	Seconds    float64            `json:"seconds"`
-	Latencies  map[string]latency `json:"latencies"`
-	Failures   int                `json:"failures"`
+	EndSeconds float64                   `json:"end_seconds"`
+	Seconds    float64                   `json:"seconds"`
+	Latencies  map[string]report.Latency `json:"latencies"`
+	Failures   int                       `json:"failures"`
 	// CPU time is in per cent of one core.
 	ServerCPU float64            `json:"server_cpu"`
 	ClientCPU float64            `json:"client_cpu"`
 	ThreadCPU map[string]float64 `json:"thread_cpu,omitempty"`
 	// By name. A thread is missing in the window in which it exits.
-	Threads map[string]threadUse `json:"threads"`
-	Counts  map[string]float64   `json:"counts"`
+	Threads map[string]proc.ThreadUse `json:"threads"`
+	Counts  map[string]float64        `json:"counts"`
 	// The peak within the window.
 	MemoryBytes float64 `json:"memory_bytes"`
 	StoreBytes  float64 `json:"store_bytes"`
@@ -52,28 +56,6 @@ type window struct {
 	HasNeighbour      bool    `json:"has_neighbour"`
 	NeighbourRate     float64 `json:"neighbour_rate"`
 	NeighbourRefusals int64   `json:"neighbour_refusals"`
-}
-
-// latency is in milliseconds.
-type latency struct {
-	Calls int     `json:"calls"`
-	Mean  float64 `json:"mean_ms"`
-	P50   float64 `json:"p50_ms"`
-	P99   float64 `json:"p99_ms"`
-	Max   float64 `json:"max_ms"`
-}
-
-func latencyOf(times []time.Duration) latency {
-	slices.Sort(times)
-	at := func(share float64) float64 {
-		return times[int(math.Ceil(share*float64(len(times))))-1].Seconds() * 1000
-	}
-	var sum time.Duration
-	for _, each := range times {
-		sum += each
-	}
-	mean := sum.Seconds() * 1000 / float64(len(times))
-	return latency{len(times), mean, at(0.5), at(0.99), at(1)}
 }
 
 type recorder struct {
@@ -117,13 +99,10 @@ func (r *recorder) fail(err error) {
 }
 
 // latency covers the current window. Its times are NaN if no such call has ended.
-func (r *recorder) latency(kind string) latency {
+func (r *recorder) latency(kind string) report.Latency {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
-	if len(r.times[kind]) == 0 {
-		return latency{0, math.NaN(), math.NaN(), math.NaN(), math.NaN()}
-	}
-	return latencyOf(r.times[kind])
+	return report.LatencyOf(r.times[kind])
 }
 
 // takeWindow returns the latencies and the failures of the current window, and begins the next one.
@@ -160,8 +139,24 @@ type meter struct {
 	last       counters
 }
 
+// counters only grow, so a window is the difference of two readings.
+type counters struct {
+	servers   proc.Usage
+	threads   map[int]proc.Thread
+	clientCPU time.Duration
+	diskBytes float64
+}
+
+func (c *cluster) readCounters() (counters, error) {
+	servers, serversErr := c.Usage()
+	threads, threadsErr := proc.Threads(c.Pids()...)
+	clientCPU, clientErr := proc.CPUTime(os.Getpid())
+	diskBytes, diskErr := proc.DiskBytes()
+	return counters{servers, threads, clientCPU, diskBytes}, cmp.Or(serversErr, threadsErr, clientErr, diskErr)
+}
+
 func (m *meter) begin() error {
-	_, memoryErr := m.cluster.takePeakMemory()
+	_, memoryErr := proc.TakePeakMemory(m.cluster.Pids()...)
 	_, countsErr := m.counts.take()
 	var err error
 	m.last, err = m.cluster.readCounters()
@@ -171,36 +166,37 @@ func (m *meter) begin() error {
 
 func (m *meter) closeWindow() (window, error) {
 	r, c := m.recorder, m.cluster
-	w := window{EndSeconds: r.now().Seconds(), Latencies: map[string]latency{}, ThreadCPU: map[string]float64{}}
+	w := window{EndSeconds: r.now().Seconds(), Latencies: map[string]report.Latency{}, ThreadCPU: map[string]float64{}}
 	times, failures := r.takeWindow()
 	w.Failures = failures
 
 	now, err := c.readCounters()
-	seconds, neighbourBytes := now.at.Sub(m.last.at).Seconds(), r.neighbourBytes.Swap(0)
-	w.ServerCPU = 100 * (now.serverSeconds - m.last.serverSeconds) / seconds
-	w.ClientCPU = 100 * (now.clientSeconds - m.last.clientSeconds) / seconds
-	w.Seconds, w.Threads = seconds, map[string]threadUse{}
+	seconds, neighbourBytes := now.servers.At.Sub(m.last.servers.At).Seconds(), r.neighbourBytes.Swap(0)
+	w.ServerCPU = 100 * (now.servers.CPU - m.last.servers.CPU).Seconds() / seconds
+	w.ClientCPU = 100 * (now.clientCPU - m.last.clientCPU).Seconds() / seconds
+	w.Seconds, w.Threads = seconds, map[string]proc.ThreadUse{}
 	for id, t := range now.threads {
-		sum, before := w.Threads[t.name], m.last.threads[id]
+		sum, before := w.Threads[t.Name], m.last.threads[id]
 		sum.Seconds += t.Seconds - before.Seconds
 		sum.Sleeps += t.Sleeps - before.Sleeps
-		if w.Threads[t.name] = sum; m.hasThreads {
-			w.ThreadCPU[t.name] = 100 * sum.Seconds / seconds
+		if w.Threads[t.Name] = sum; m.hasThreads {
+			w.ThreadCPU[t.Name] = 100 * sum.Seconds / seconds
 		}
 	}
-	w.ValueBytes = float64((r.valueBytes.Swap(0) + neighbourBytes) * int64(c.size))
-	w.DiskBytes, w.DirtiedBytes = now.diskBytes-m.last.diskBytes, now.dirtiedBytes-m.last.dirtiedBytes
-	w.ReadRate = (now.readBytes - m.last.readBytes) / seconds
+	w.ValueBytes = float64((r.valueBytes.Swap(0) + neighbourBytes) * int64(c.Size))
+	w.DiskBytes = now.diskBytes - m.last.diskBytes
+	w.DirtiedBytes = now.servers.WrittenBytes - m.last.servers.WrittenBytes
+	w.ReadRate = (now.servers.ReadBytes - m.last.servers.ReadBytes) / seconds
 	w.NeighbourRate, w.NeighbourRefusals = float64(neighbourBytes)/seconds, r.neighbourRefusals.Swap(0)
 	m.last = now
 
 	var countsErr, memoryErr, storeErr, logErr error
 	w.Counts, countsErr = m.counts.take()
-	w.MemoryBytes, memoryErr = c.takePeakMemory()
-	w.StoreBytes, storeErr = c.usedBytes(storeFolder)
-	w.LogBytes, logErr = c.usedBytes(logFolder)
+	w.MemoryBytes, memoryErr = proc.TakePeakMemory(c.Pids()...)
+	w.StoreBytes, storeErr = c.UsedBytes(launcher.StoreFolder)
+	w.LogBytes, logErr = c.UsedBytes(launcher.LogFolder)
 	for kind, each := range times {
-		w.Latencies[kind] = latencyOf(each)
+		w.Latencies[kind] = report.LatencyOf(each)
 	}
 	return w, errors.Join(err, countsErr, memoryErr, storeErr, logErr)
 }

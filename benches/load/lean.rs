@@ -2,7 +2,7 @@
 //!
 //! For a get, tonic's client uses several times as much CPU as stele does, so the benchmark would
 //! mostly measure the client. Like grpc-go, this client uses HPACK indexing for its header fields
-//! and writes all waiting requests at once.
+//! and writes all waiting requests at once. A request must fit into one frame.
 
 use std::io;
 
@@ -10,15 +10,12 @@ use bytes::{Buf as _, Bytes};
 use foldhash::HashMap;
 use prost::Message;
 use stele::internals::h2::{Head, HeaderDecoder};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
-use tokio_rustls::TlsConnector;
 
 use crate::frames::{self, ACK, END_HEADERS, END_STREAM, Frame};
 
-/// A request must fit into one frame.
-pub const MAX_VALUE_BYTES: usize = 8 << 10;
 const WINDOW_BYTES: u32 = 16 << 20;
 /// The flag and the length in front of a gRPC message.
 const PREFIX_BYTES: usize = 5;
@@ -34,10 +31,9 @@ struct LeanCall {
 }
 
 impl LeanClient {
-    pub fn connect(address: String, tls: Option<TlsConnector>, token: Option<String>) -> Self {
+    pub fn connect(address: String) -> Self {
         let (sender, calls) = mpsc::channel(1024);
         let connection = LeanConnection {
-            token,
             out: [
                 frames::greeting(WINDOW_BYTES),
                 frames::window_update(0, WINDOW_BYTES),
@@ -50,15 +46,7 @@ impl LeanClient {
         let work = async move {
             let socket = TcpStream::connect(address).await?;
             socket.set_nodelay(true)?;
-            let name = socket.peer_addr()?.ip().into();
-            match tls {
-                Some(tls) => {
-                    connection
-                        .run(tls.connect(name, socket).await?, calls)
-                        .await
-                }
-                None => connection.run(socket, calls).await,
-            }
+            connection.run(socket, calls).await
         };
         tokio::spawn(async { work.await.expect("the connection works") });
         LeanClient(sender)
@@ -84,7 +72,7 @@ impl LeanClient {
 }
 
 /// Encodes a message as gRPC sends it.
-pub fn with_prefix(message: &impl Message) -> Vec<u8> {
+fn with_prefix(message: &impl Message) -> Vec<u8> {
     let len = message.encoded_len();
     let mut body = Vec::with_capacity(PREFIX_BYTES + len);
     body.push(0);
@@ -95,7 +83,6 @@ pub fn with_prefix(message: &impl Message) -> Vec<u8> {
 
 #[derive(Default)]
 struct LeanConnection {
-    token: Option<String>,
     out: Vec<u8>,
     next_id: u32,
     send_window: usize,
@@ -112,14 +99,13 @@ struct LeanConnection {
 impl LeanConnection {
     async fn run(
         mut self,
-        mut socket: impl AsyncRead + AsyncWrite + Unpin,
+        mut socket: TcpStream,
         mut calls: mpsc::Receiver<LeanCall>,
     ) -> io::Result<()> {
         let mut input = Vec::with_capacity(256 << 10);
         let mut batch = Vec::new();
         loop {
             socket.write_all(&self.out).await?;
-            socket.flush().await?;
             self.out.clear();
             tokio::select! {
                 count = calls.recv_many(&mut batch, 1024) => if count == 0 {
@@ -161,10 +147,9 @@ impl LeanConnection {
             ("content-type", "application/grpc"),
             ("te", "trailers"),
         ];
-        let token = self.token.as_deref().map(|token| ("token", token));
         // These bytes select `:method: POST` and `:scheme: http` from HPACK's static table.
         let mut block = vec![0x83, 0x86];
-        for (name, value) in fields.into_iter().chain(token) {
+        for (name, value) in fields {
             if let Some(age) = self.table.iter().position(|known| known == value) {
                 block.push(0xbe + age as u8);
             } else {

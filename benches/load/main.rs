@@ -1,61 +1,46 @@
-//! The load benchmark: three servers side by side under the same load.
+//! The highest rates of etcd and stele, side by side under the same closed loops.
 //!
-//! ```text
-//! load generator ──┬── limit   this binary as a server that stores nothing
-//! (this process)   ├── etcd    the real one: STELE_REFERENCE_ETCD or the search path
-//!                  └── stele
-//! ```
+//! An ordinary client shares the cores with the servers, and would limit the rate. This program has
+//! a lighter client ([`lean`]). All other benchmarks are in the Go module in `benches`.
 //!
-//! Each server is a child process, so its resource usage can be measured separately. With
-//! `--cluster`, etcd and stele have three members each, and their usage is summed. [`scenarios`]
-//! lists the workloads, [`rounds`] runs them, and [`report`] prints the results. Compare ratios,
-//! because absolute numbers vary with the machine and the day.
-//!
-//! An unexpected response ends the run. The load generator shares the machine with the servers, so
-//! it uses as little CPU as possible ([`wire`], [`keys`]).
+//! Each member is a child process, and the usage of a cluster is summed. [`scenarios`] lists the
+//! workloads, [`rounds`] runs them, and [`report`] prints the results. An unexpected response ends
+//! the run.
 
 // This binary has no public interface, so `pub` only exports items to its other files.
 #![allow(unreachable_pub)]
 
-mod apart;
 #[path = "../../tests/support/frames.rs"]
 #[allow(dead_code, reason = "tests share the file")]
 mod frames;
 mod keys;
 mod leader;
 mod lean;
-mod limit;
 mod load;
 mod measure;
 mod options;
+mod points;
+mod progress;
 mod report;
 mod rounds;
 mod scenarios;
-mod sizes;
 #[path = "../../tests/support/mod.rs"]
 mod support;
 mod target;
-mod tls;
 mod usage;
 mod wire;
-mod workloads;
 
 use std::process::ExitCode;
 
 use options::Options;
 use rounds::Row;
-use target::Kind;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// This binary also runs as the `limit` server. It uses stele's allocator, so that the comparison
-/// is fair.
+/// With this allocator, the client uses less CPU time.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    if std::env::args().any(|argument| argument == limit::ARGUMENT) {
-        return limit::serve();
-    }
     match options::read(lexopt::Parser::from_env()) {
         Ok(Some(options)) => measure(&options),
         Ok(None) => {
@@ -70,25 +55,16 @@ fn main() -> ExitCode {
 }
 
 fn measure(options: &Options) -> ExitCode {
+    if scenarios::suites(options).is_empty() {
+        eprintln!("--only matches no scenario; --list prints the names, and --cluster has others");
+        return ExitCode::from(2);
+    }
     if options.is_list {
         list(options);
         return ExitCode::SUCCESS;
     }
-    if options.targets.contains(&Kind::Etcd) && report::etcd_version().is_none() {
-        eprintln!(
-            "cannot run etcd: name it in STELE_REFERENCE_ETCD (`make etcd` builds it), \
-             or leave it out with --target limit,stele"
-        );
-        return ExitCode::FAILURE;
-    }
     if let Err(error) = std::fs::create_dir_all(&options.data) {
         eprintln!("cannot create {}: {error}", options.data.display());
-        return ExitCode::FAILURE;
-    }
-    if options.is_apart
-        && let Err(error) = apart::stay_with_clients()
-    {
-        eprintln!("cannot keep the clients from the servers' processors: {error}");
         return ExitCode::FAILURE;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -106,19 +82,14 @@ fn measure(options: &Options) -> ExitCode {
         eprintln!("stopped by a signal");
         return ExitCode::FAILURE;
     };
-    match report::write(&rows, options) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("cannot write to {}: {error}", options.out.display());
-            ExitCode::FAILURE
-        }
-    }
+    report::print(&rows);
+    ExitCode::SUCCESS
 }
 
 async fn run_all(options: &Options) -> Vec<Row> {
     let mut rows = Vec::new();
     for suite in scenarios::suites(options) {
-        rows.extend(rounds::run(suite, options).await);
+        rows.extend(rounds::run(&suite, options).await);
     }
     rows
 }
@@ -133,10 +104,8 @@ async fn stop_signal() {
 
 fn list(options: &Options) {
     for suite in scenarios::suites(options) {
-        for step in suite.steps {
-            if options.selects(step.name()) {
-                println!("{}", step.name());
-            }
+        for scenario in suite.scenarios {
+            println!("{}", scenario.name);
         }
     }
 }

@@ -3,223 +3,71 @@
 //! Only one server is under load at a time, and it finishes its background work before the next
 //! server's turn.
 
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-use serde::Serialize;
-
-use crate::apart;
-use crate::keys::{KeySpace, PREFIX};
 use crate::leader;
 use crate::load;
 use crate::measure::{Sample, Timing};
 use crate::options::Options;
-use crate::scenarios::{Headline, Scenario, Step, Suite};
+use crate::scenarios::{Scenario, Suite};
 use crate::target::{Kind, Target};
-use crate::tls::TlsPort;
-use crate::workloads::points::VALUE_BYTES;
 
 /// Long enough for connections, caches and the allocator to settle.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// The results of one scenario.
-#[derive(Clone, Debug, Serialize)]
 pub struct Row {
     pub scenario: String,
-    pub headline: Headline,
-    pub clients: usize,
-    pub measured: Vec<Measured>,
+    pub medians: BTreeMap<Kind, Sample>,
 }
 
-#[derive(Clone, Debug, Serialize)]
-pub struct Measured {
-    pub target: Kind,
-    /// The round with the median rate. Its CPU time is replaced by the average of all rounds,
-    /// because RocksDB compacts in some rounds and not in others.
-    pub median: Sample,
-    pub rounds: Vec<Sample>,
-}
-
-impl Row {
-    pub fn of(&self, kind: Kind) -> Option<&Sample> {
-        let measured = self.measured.iter().find(|one| one.target == kind)?;
-        Some(&measured.median)
+pub async fn run(suite: &Suite, options: &Options) -> Vec<Row> {
+    let mut targets = Vec::new();
+    for &kind in &options.targets {
+        let target = Target::start(kind, suite, options).await;
+        leader::lead_with_first(&target).await;
+        load::put_all(&target).await;
+        target.settle().await;
+        target.wait_until_idle().await;
+        targets.push(target);
     }
-}
 
-/// Runs the selected scenarios of a suite.
-pub async fn run(mut suite: Suite, options: &Options) -> Vec<Row> {
-    suite.keep_selected(options);
-    if suite.steps.is_empty() {
-        return Vec::new();
-    }
-    eprintln!("{}:", suite.name);
-    let mut targets = start(&suite, options).await;
     let mut rows = Vec::new();
-    for step in &suite.steps {
-        match step {
-            Step::Load {
-                name,
-                times,
-                value_bytes,
-                headline,
-            } => {
-                for target in &mut targets {
-                    target.value_bytes = *value_bytes;
-                }
-                rows.push(load_all(name, *times, *headline, &mut targets).await);
-            }
-            Step::Measure(scenario) => rows.push(measure(scenario, &mut targets, options).await),
-        }
+    for scenario in &suite.scenarios {
+        rows.push(measure(scenario, &targets, options).await);
     }
-    rows.retain(|row| options.selects(&row.scenario));
     rows
 }
 
-impl Suite {
-    /// Drops the unselected scenarios, and the loading steps that no selected scenario needs.
-    fn keep_selected(&mut self, options: &Options) {
-        self.steps.retain(|step| match step {
-            Step::Load { .. } => true,
-            Step::Measure(_) => options.selects(step.name()),
-        });
-        while let Some(Step::Load { name, .. }) = self.steps.last() {
-            if options.selects(name) {
-                break;
-            }
-            self.steps.pop();
-        }
-    }
-
-    fn has_limit(&self) -> bool {
-        self.steps.iter().any(|step| match step {
-            Step::Load { .. } => false,
-            Step::Measure(scenario) => scenario.has_limit,
-        })
-    }
-}
-
-async fn start(suite: &Suite, options: &Options) -> Vec<Target> {
-    let space = KeySpace::new(PREFIX, suite.keys);
-    let mut targets = Vec::new();
-    for &kind in &options.targets {
-        if kind.stores() || suite.has_limit() {
-            let space = space.clone();
-            let processors = options.is_apart.then(apart::for_servers);
-            let data = &options.data;
-            let target = Target::start(kind, suite.members, data, space, VALUE_BYTES, processors);
-            let mut target = target.await;
-            if suite.members > 1 {
-                leader::lead_with_first(&target).await;
-            }
-            target.is_tonic_only = options.is_tonic_only;
-            if options.is_tls && kind.stores() {
-                target.tls = Some(TlsPort::add_to(&mut target.server).await);
-            }
-            targets.push(target);
-        }
-    }
-    targets
-}
-
-async fn load_all(name: &str, times: usize, headline: Headline, targets: &mut [Target]) -> Row {
-    let mut measured = Vec::new();
-    for target in targets.iter_mut().filter(|target| target.kind.stores()) {
-        let sample = load::put_all(target, times).await;
-        target.settle().await;
-        measured.push(Measured {
-            target: target.kind,
-            median: sample.clone(),
-            rounds: vec![sample],
-        });
-        target.wait_until_idle().await;
-    }
-    let row = Row {
-        scenario: name.to_owned(),
-        headline,
-        clients: load::IN_FLIGHT,
-        measured,
-    };
-    eprintln!("  {}", row.line());
-    row
-}
-
-async fn measure(scenario: &Scenario, targets: &mut [Target], options: &Options) -> Row {
+async fn measure(scenario: &Scenario, targets: &[Target], options: &Options) -> Row {
     let timing = Timing {
         warm_up: WARM_UP,
         measured: options.measured,
     };
-    let began = Instant::now();
-    let mut trial = Trial {
-        scenario,
-        targets,
-        measured: Vec::new(),
-    };
-    let rounds = if scenario.is_once { 1 } else { options.rounds };
-    for round in 0..rounds {
-        trial.run_round(round, timing).await;
-    }
-    let row = trial.into_row();
-    eprintln!("  {} ({:.0} s)", row.line(), began.elapsed().as_secs_f64());
-    row
-}
-
-/// A scenario with its servers, and the rounds that have run so far.
-struct Trial<'a> {
-    scenario: &'a Scenario,
-    targets: &'a mut [Target],
-    measured: Vec<Measured>,
-}
-
-impl Trial<'_> {
-    async fn run_round(&mut self, round: usize, timing: Timing) {
-        let mut order: Vec<&mut Target> = self.targets.iter_mut().collect();
-        // Alternate the order, so that no target always runs first.
-        if round % 2 == 1 {
-            order.reverse();
-        }
-        for target in order {
-            if !self.scenario.runs_on(target.kind) {
-                continue;
-            }
-            let sample = self.scenario.run(target, timing).await;
+    let mut samples: BTreeMap<Kind, Vec<Sample>> = BTreeMap::new();
+    let mut order: Vec<&Target> = targets.iter().collect();
+    for _ in 0..options.rounds {
+        for target in &order {
+            let sample = scenario.run(target, timing).await;
+            let rate = sample.operations_per_s;
+            eprintln!("{}, {}: {rate:.0}/s", scenario.name, target.kind.name());
+            samples.entry(target.kind).or_default().push(sample);
             target.wait_until_idle().await;
-            let mut measured = self.measured.iter_mut();
-            match measured.find(|one| one.target == target.kind) {
-                Some(one) => one.rounds.push(sample),
-                None => self.measured.push(Measured {
-                    target: target.kind,
-                    median: Sample::default(),
-                    rounds: vec![sample],
-                }),
-            }
         }
+        // No target always runs first.
+        order.reverse();
     }
 
-    fn into_row(mut self) -> Row {
-        for one in &mut self.measured {
-            one.median = median(&one.rounds);
-        }
-        Row {
-            scenario: self.scenario.name.clone(),
-            headline: self.scenario.headline,
-            clients: self.scenario.clients,
-            measured: self.measured,
-        }
+    let medians = samples.iter().map(|(kind, rounds)| (*kind, median(rounds)));
+    Row {
+        scenario: scenario.name.clone(),
+        medians: medians.collect(),
     }
 }
 
-impl Row {
-    /// The progress line that is printed during the run.
-    fn line(&self) -> String {
-        let mut line = self.scenario.clone();
-        for one in &self.measured {
-            let rate = one.median.operations_per_s;
-            line.push_str(&format!(", {} {rate:.0}/s", one.target.name()));
-        }
-        line
-    }
-}
-
+/// The round with the median rate. Its CPU time is replaced by the average of all rounds, because
+/// RocksDB compacts in some rounds and not in others.
 fn median(rounds: &[Sample]) -> Sample {
     let mut sorted: Vec<&Sample> = rounds.iter().collect();
     sorted.sort_by(|a, b| a.operations_per_s.total_cmp(&b.operations_per_s));

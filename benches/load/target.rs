@@ -1,32 +1,25 @@
 //! The servers under test. Each is a child process, or a cluster of them, and all get the same
 //! flags.
 
-use std::path::Path;
 use std::time::Duration;
 
-use serde::Serialize;
 use stele::internals::proto::etcdserverpb::RangeRequest;
 
 use crate::keys::KeySpace;
 use crate::lean::LeanClient;
+use crate::options::Options;
+use crate::scenarios::Suite;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
-use crate::tls::TlsPort;
 use crate::usage::Processes;
 use crate::wire::Wire;
 
-/// Large enough for ten million keys with some history. The quota does not affect speed.
+/// Large enough for the history of long rounds. The quota does not affect speed.
 const QUOTA: &str = "--quota-backend-bytes=17179869184";
 
-/// How long a server may take to start. This is long because etcd reads its whole database first.
-const PATIENCE: Duration = Duration::from_secs(600);
-
 /// The kinds of server, in the order in which they run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A server that stores nothing, to measure the cost of the transport alone.
-    Limit,
     Etcd,
     /// An earlier build of stele, to measure the effect of a change.
     Former,
@@ -34,20 +27,14 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const ALL: [Kind; 4] = [Kind::Limit, Kind::Etcd, Kind::Former, Kind::Stele];
+    pub const ALL: [Kind; 3] = [Kind::Etcd, Kind::Former, Kind::Stele];
 
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Limit => "limit",
             Kind::Etcd => "etcd",
             Kind::Former => "former",
             Kind::Stele => "stele",
         }
-    }
-
-    /// Whether reads return the data that was put.
-    pub fn stores(self) -> bool {
-        self != Kind::Limit
     }
 }
 
@@ -59,46 +46,20 @@ pub struct Target {
     pub others: Vec<Server>,
     pub keys: KeySpace,
     pub value_bytes: usize,
-    /// The revision of the last transaction that [`crate::load`] wrote.
-    pub loaded_revision: i64,
-    /// The leases for the keep-alive scenarios.
-    pub leases: Vec<i64>,
-    /// Whether [`crate::workloads::accounts`] has created its users and roles.
-    pub has_accounts: bool,
-    /// The token that clients send while auth is on.
-    pub token: Option<String>,
-    pub tls: Option<TlsPort>,
     /// Whether even small calls use tonic's client instead of [`LeanClient`].
-    pub is_tonic_only: bool,
+    is_tonic_only: bool,
 }
 
 impl Target {
-    /// Starts one server per member, each in an empty directory under the `data` folder.
-    pub async fn start(
-        kind: Kind,
-        members: usize,
-        data: &Path,
-        keys: KeySpace,
-        value_bytes: usize,
-        processors: Option<String>,
-    ) -> Target {
+    /// Starts the suite's members, each in an empty directory.
+    pub async fn start(kind: Kind, suite: &Suite, options: &Options) -> Target {
         let program = match kind {
-            Kind::Limit => Program::Itself,
             Kind::Etcd => Program::Etcd,
             Kind::Former => Program::FormerStele,
             Kind::Stele => Program::Stele,
         };
-        let mut settings = Settings::new(program)
-            .below(data)
-            .patience(PATIENCE)
-            .processors(processors)
-            .argument(QUOTA);
-        if kind == Kind::Limit {
-            settings = settings
-                .argument(crate::limit::ARGUMENT)
-                .argument(&format!("{}{}", crate::limit::KEYS, keys.len()))
-                .argument(&format!("{}{value_bytes}", crate::limit::VALUE_BYTES));
-        }
+        let settings = Settings::new(program).below(&options.data).argument(QUOTA);
+        let members = suite.members;
         let (server, others) = if members == 1 {
             (Server::start(settings).await, Vec::new())
         } else {
@@ -110,14 +71,9 @@ impl Target {
             kind,
             server,
             others,
-            keys,
-            value_bytes,
-            loaded_revision: 0,
-            leases: Vec::new(),
-            has_accounts: false,
-            token: None,
-            tls: None,
-            is_tonic_only: false,
+            keys: KeySpace::new(suite.keys),
+            value_bytes: suite.value_bytes,
+            is_tonic_only: options.is_tonic_only,
         }
     }
 
@@ -161,7 +117,6 @@ impl Target {
         let members: Vec<&Server> = self.members().collect();
         let shared: Vec<Wire> = (0..connections(clients))
             .map(|number| Wire::new(members[number % members.len()].channel()))
-            .map(|wire| wire.with_token(self.token.as_deref()))
             .collect();
         shared.iter().cycle().take(clients).cloned().collect()
     }
@@ -171,25 +126,13 @@ impl Target {
         if self.is_tonic_only {
             return self.wires(clients);
         }
-        let urls: Vec<String> = self.members().map(Server::url).collect();
+        let addresses: Vec<String> = self.members().map(Server::address).collect();
         let mut shared = self.wires(clients);
         shared.truncate(connections(clients));
-        for (wire, url) in shared.iter_mut().zip(urls.iter().cycle()) {
-            let (address, tls) = match &self.tls {
-                Some(tls) => (
-                    format!("127.0.0.1:{}", tls.port),
-                    Some(tls.connector.clone()),
-                ),
-                None => (url.replace("http://", ""), None),
-            };
-            wire.lean = Some(LeanClient::connect(address, tls, self.token.clone()));
+        for (wire, address) in shared.iter_mut().zip(addresses.iter().cycle()) {
+            wire.lean = Some(LeanClient::connect(address.clone()));
         }
         shared.iter().cycle().take(clients).cloned().collect()
-    }
-
-    /// Opens a separate connection to the first member.
-    pub fn wire(&self) -> Wire {
-        Wire::new(self.server.channel()).with_token(self.token.as_deref())
     }
 }
 

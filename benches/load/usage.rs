@@ -26,10 +26,6 @@ impl Processes {
         self.all.iter().map(|process| process.cpu_us()).sum()
     }
 
-    pub fn rss_bytes(&self) -> u64 {
-        self.all.iter().map(|process| process.rss_bytes()).sum()
-    }
-
     /// The sum of the processes' peak resident memory since their start or the last
     /// [`Processes::reset_peak`].
     pub fn peak_rss_bytes(&self) -> u64 {
@@ -76,10 +72,6 @@ impl Process {
 
     fn peak_rss_bytes(self) -> u64 {
         labelled(&self.read("status"), "VmHWM:") * 1024
-    }
-
-    fn rss_bytes(self) -> u64 {
-        labelled(&self.read("status"), "VmRSS:") * 1024
     }
 
     fn reset_peak(self) {

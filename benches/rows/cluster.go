@@ -1,56 +1,34 @@
-// Starts, stops and restores the members of a group. They listen only on loopback, and the launcher
-// refuses a port that is in use, so the load cannot reach a server that this program did not start.
+// The members of a group, with calls that fail the row instead of returning an error.
 
 package main
 
 import (
 	"context"
-	"crypto/tls"
-	"errors"
-	"fmt"
-	"io/fs"
-	"net"
-	"net/url"
+	"crypto/rand"
+	"crypto/rsa"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
-	"stele.dev/launcher"
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/proc"
 )
-
-// etcd reads its whole database before it serves.
-const startTimeout = 3 * time.Minute
-
-// For data that may exceed etcd's default quota of 2 GiB.
-const largeQuota = "--quota-backend-bytes=68719476736"
 
 // The table numbers its own data sets below this.
 const firstSetOfRows = 100
 
 type cluster struct {
+	*launcher.Cluster
 	// Ends with the group, at its timeout, or when a member exits by itself.
 	ctx context.Context
-	// Uses all members. Each start replaces it.
+	// Uses all members, unless a setup has replaced it. Each start replaces it.
 	client *clientv3.Client
 	shape  shape
-	target target
 
-	dir       string
-	members   []launcher.Member
-	flags     []string
-	tls       *tls.Config
-	processes launcher.Group
-
-	// The total usage of the processes that have ended.
-	ended usage
 	// The usage at the end of the last wait for quiet.
-	settled usage
+	settled proc.Usage
 	// The default length of that wait, after writes.
 	quiet time.Duration
 
@@ -59,125 +37,50 @@ type cluster struct {
 	afterRow []func()
 }
 
-// newCluster prepares the members, but does not start them. They keep their data in dir.
-func newCluster(ctx context.Context, o options, t target, g group, dir string, onExit func(error)) *cluster {
-	c := &cluster{
-		ctx:     ctx,
-		shape:   o.shape,
-		target:  t,
-		dir:     dir,
-		flags:   slices.Clone(g.flags),
-		quiet:   o.quiet,
-		nextSet: firstSetOfRows,
-		processes: launcher.Group{
-			LogStem:    filepath.Join(o.out, g.name+"-"+t.name),
-			CopiesLogs: true,
-			OnExit:     onExit,
-		},
-	}
+// newCluster prepares the members, but does not start them.
+func newCluster(ctx context.Context, o options, g group, members *launcher.Cluster) *cluster {
+	c := &cluster{Cluster: members, ctx: ctx, shape: o.shape, quiet: o.quiet, nextSet: firstSetOfRows}
+	c.CopiesLogs = true
+	c.Flags = slices.Clone(g.flags)
 	if o.scale > 1 || o.valueFactor > 1 {
-		c.flags = append(c.flags, largeQuota)
+		c.Flags = append(c.Flags, launcher.LargeQuotaFlag)
 	}
-	scheme := "http"
 	if g.hasTLS {
-		scheme = "https"
-		c.useTLS()
-	}
-
-	for i := range o.members {
-		name := fmt.Sprint("m", i)
-		peerURL := loopback("http", o.port+2*i+1)
-		c.members = append(c.members, launcher.Member{
-			Name:          name,
-			DataDir:       filepath.Join(dir, name),
-			ClientURL:     loopback(scheme, o.port+2*i),
-			PeerURL:       peerURL,
-			ListenPeerURL: peerURL,
-		})
+		// RSA's signatures are most of a handshake's cost.
+		check(c.UseTLS(must(rsa.GenerateKey(rand.Reader, 2048)), false))
 	}
 	return c
 }
 
-func loopback(scheme string, port int) url.URL {
-	return url.URL{Scheme: scheme, Host: fmt.Sprint("127.0.0.1:", port)}
-}
-
-// removeOldLogs leaves only the last run in the logs, because the launcher appends to them.
-func (c *cluster) removeOldLogs() {
-	for _, member := range c.members {
-		err := os.Remove(c.processes.LogFile(member.Name))
-		if !errors.Is(err, fs.ErrNotExist) {
-			check(err)
-		}
-	}
-}
-
-func (c *cluster) clientURLs() []string {
-	var urls []string
-	for _, member := range c.members {
-		urls = append(urls, member.ClientURL.String())
-	}
-	return urls
-}
-
 // firstURL is for the calls that address one member.
 func (c *cluster) firstURL() string {
-	return c.members[0].ClientURL.String()
+	return c.ClientURL(0)
 }
 
-// start returns once each member has answered a linearizable get.
 func (c *cluster) start() {
-	for _, member := range c.members {
-		command := must(member.Command(c.target.binary, c.members, c.flags...))
-		check(c.processes.Launch(member.Name, command))
-	}
-
-	deadline := time.Now().Add(startTimeout)
-	for _, member := range c.members {
-		for !c.answers(member) {
-			if time.Now().After(deadline) {
-				fail("%s has not answered within %v of its start", member.Name, startTimeout)
-			}
-			// Rows measure starts of some 50 ms.
-			c.sleep(2 * time.Millisecond)
-		}
-	}
-	c.client = c.connect(clientv3.Config{Endpoints: c.clientURLs()})
-}
-
-func (c *cluster) answers(member launcher.Member) bool {
-	// gRPC would pause for a second after a refused connection.
-	probe, err := net.Dial("tcp", member.ClientURL.Host)
-	if err != nil {
-		return false
-	}
-	probe.Close()
-
-	client := c.connect(clientv3.Config{Endpoints: []string{member.ClientURL.String()}})
-	defer client.Close()
-	ctx, cancel := context.WithTimeout(c.ctx, 10*time.Second)
-	defer cancel()
-	_, err = client.Get(ctx, "ready")
-	return err == nil
+	check(c.Start(c.ctx))
+	c.replaceClient(clientv3.Config{Endpoints: c.ClientURLs()})
 }
 
 func (c *cluster) connect(config clientv3.Config) *clientv3.Client {
-	config.Context = c.ctx
-	config.TLS = c.tls
-	config.Logger = zap.NewNop()
-	return must(clientv3.New(config))
+	return must(c.ConnectWith(c.ctx, config))
 }
 
-func (c *cluster) stop(signal syscall.Signal) {
+func (c *cluster) replaceClient(config clientv3.Config) {
+	c.closeClient()
+	c.client = c.connect(config)
+}
+
+func (c *cluster) closeClient() {
 	if c.client != nil {
 		c.client.Close()
 		c.client = nil
 	}
-	stopped := slices.Clone(c.processes.Running)
-	check(c.processes.Stop(0, signal))
-	for _, process := range stopped {
-		c.ended.addEnded(process.State)
-	}
+}
+
+func (c *cluster) stop(signal syscall.Signal) {
+	c.closeClient()
+	check(c.Stop(0, signal))
 }
 
 func (c *cluster) restart() {
@@ -188,37 +91,27 @@ func (c *cluster) restart() {
 // wipe kills the members and deletes their data.
 func (c *cluster) wipe() {
 	c.stop(syscall.SIGKILL)
-	for _, member := range c.members {
-		check(os.RemoveAll(member.DataDir))
+	for member := range c.Size {
+		check(os.RemoveAll(c.DataDir(member)))
 	}
 }
 
 // restore makes each member's directory from a snapshot file. The tool's costs count as the members'.
 func (c *cluster) restore(file string) {
-	var peers []string
-	for _, member := range c.members {
-		peers = append(peers, member.Name+"="+member.PeerURL.String())
-	}
-	for _, member := range c.members {
-		command := exec.CommandContext(c.ctx, c.target.restoreTool(), "snapshot", "restore", file,
-			"--bump-revision=0", // As etcdutl does by default, so that both tools do the same work.
-			"--name="+member.Name,
-			"--data-dir="+member.DataDir,
-			"--initial-advertise-peer-urls="+member.PeerURL.String(),
-			"--initial-cluster="+strings.Join(peers, ","))
-		command.Env = launcher.Environment()
+	for member := range c.Size {
+		// etcdutl does not bump the revision by default, and both tools must do the same work.
+		command := c.Target.Tool(c.ctx, "etcdutl", "snapshot", "restore", file, "--bump-revision=0")
+		command.Args = append(command.Args, c.MemberFlags(member, c.Size)...)
 		if output, err := command.CombinedOutput(); err != nil {
 			fail("%s snapshot restore: %w\n%s", command.Path, err, output)
 		}
-		c.ended.addEnded(command.ProcessState)
+		c.Ended.AddEnded(command.ProcessState)
 	}
 }
 
 // sleep fails if the group ends first.
 func (c *cluster) sleep(length time.Duration) {
-	select {
-	case <-c.ctx.Done():
+	if !launcher.Sleep(c.ctx, length) {
 		check(c.ctx.Err())
-	case <-time.After(length):
 	}
 }

@@ -5,7 +5,9 @@ package main
 import (
 	"fmt"
 	"math"
-	"slices"
+
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/report"
 )
 
 // A cost is one of the things that are measured.
@@ -64,16 +66,9 @@ func medians(runs []sample) sample {
 		for _, run := range runs {
 			values = append(values, run[c])
 		}
-		middle[c] = median(values)
+		middle[c] = report.Median(values)
 	}
 	return middle
-}
-
-func median(values []float64) float64 {
-	sorted := slices.Sorted(slices.Values(values))
-	lower := sorted[(len(sorted)-1)/2]
-	upper := sorted[len(sorted)/2]
-	return (lower + upper) / 2
 }
 
 // A share is one target's cost divided by another's. A cost below the noise counts as the noise, so
@@ -128,10 +123,10 @@ type comparison struct {
 }
 
 // comparisons compares every target with etcd, and stele with every target of --also.
-func comparisons(targets []target) []comparison {
+func comparisons(targets []launcher.Target) []comparison {
 	all := []comparison{{"stele", "etcd"}}
 	for _, other := range targets[2:] {
-		all = append(all, comparison{other.name, "etcd"}, comparison{"stele", other.name})
+		all = append(all, comparison{other.Name, "etcd"}, comparison{"stele", other.Name})
 	}
 	return all
 }

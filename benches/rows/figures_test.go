@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"stele.dev/benches/launcher"
 )
 
 func TestEachCostHasItsOwnMedian(t *testing.T) {
@@ -69,9 +71,9 @@ func TestTheMeanHasOnlyMeasuredCoreRows(t *testing.T) {
 
 func TestTheSummaryNamesWhatLimitsTheMean(t *testing.T) {
 	var text strings.Builder
-	report := newReport(&text, []target{{name: "etcd"}, {name: "stele"}})
-	report.add([]result{cpuResult("plain", 1, 1), cpuResult("free-on-etcd", 0.004, 0)})
-	report.printSummary()
+	printer := newPrinter(&text, []launcher.Target{{Name: "etcd"}, {Name: "stele"}})
+	printer.add([]result{cpuResult("plain", 1, 1), cpuResult("free-on-etcd", 0.004, 0)})
+	printer.printSummary()
 	for _, want := range []string{"2.000, over only 2 of the 87 core rows", "which affects free-on-etcd"} {
 		if !strings.Contains(text.String(), want) {
 			t.Errorf("%q is missing in:\n%s", want, text.String())

@@ -13,10 +13,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"slices"
-	"syscall"
 	"time"
+
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/proc"
 )
 
 // At the default scale, the slowest group takes a few minutes.
@@ -27,25 +28,15 @@ const groupTimeout = 15 * time.Minute
 const minQuietAroundDeletion = 3 * time.Second
 
 // runGroup returns a sample for each name of the group's rows, up to the first failure.
-func runGroup(ctx context.Context, o options, t target, g group) ([]sample, error) {
-	dir, err := os.MkdirTemp(o.data, "rows-")
-	if err != nil {
-		return nil, err
-	}
-	defer os.RemoveAll(dir)
-
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
+func runGroup(ctx context.Context, o options, t launcher.Target, g group) ([]sample, error) {
 	timeout := groupTimeout * time.Duration(o.scale)
-	timer := time.AfterFunc(timeout, func() { cancel(fmt.Errorf("the group has not ended within %v", timeout)) })
-	defer timer.Stop()
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("the group has not ended within %v", timeout))
+	defer cancel()
 
 	var samples []sample
 	step := "setup of " + g.name
-	err = try(func() {
-		c := newCluster(ctx, o, t, g, dir, cancel)
-		defer c.stop(syscall.SIGKILL)
-		c.removeOldLogs()
+	runRows := func(c *cluster) {
+		defer c.closeClient()
 		c.start()
 		if g.setup != nil {
 			g.setup(c)
@@ -55,10 +46,13 @@ func runGroup(ctx context.Context, o options, t target, g group) ([]sample, erro
 			step = names[0]
 			samples = append(samples, runRow(c, o, r, names)...)
 		}
+	}
+	size := cmp.Or(g.members, o.members)
+	err := o.WithCluster(ctx, t, size, g.name+"-"+t.Name, func(ctx context.Context, members *launcher.Cluster) error {
+		return try(func() { runRows(newCluster(ctx, o, g, members)) })
 	})
 	if err != nil {
-		// If the context has ended, its cause says more than the call that has noticed it.
-		return samples, fmt.Errorf("%s: %w", step, cmp.Or(context.Cause(ctx), err))
+		return samples, fmt.Errorf("%s: %w", step, err)
 	}
 	return samples, nil
 }
@@ -77,7 +71,12 @@ func runRow(c *cluster, o options, r row, names []string) []sample {
 
 	m := measurement{cluster: c, row: r, perfDir: o.perf}
 	operations := func() { parallel(r.ops, r.clients, op) }
-	samples := []sample{m.extend(names[0], operations, c.quiet)}
+	var samples []sample
+	if r.isOfCommand {
+		samples = append(samples, measureCommands(c, operations))
+	} else {
+		samples = append(samples, m.extend(names[0], operations, c.quiet))
+	}
 	if r.hasCompaction {
 		samples = append(samples, m.extend(names[1], c.compact, outerQuiet))
 	}
@@ -94,13 +93,21 @@ func (c *cluster) atEnd(step func()) {
 	c.afterRow = append(c.afterRow, step)
 }
 
+// measureCommands leaves out the members. It has no memory, because Linux counts this program's in a child's peak.
+func measureCommands(c *cluster, operations func()) sample {
+	before := c.Ended.CPU
+	begun := time.Now()
+	operations()
+	return sample{timeSeconds: time.Since(begun).Seconds(), cpuTimeSeconds: (c.Ended.CPU - before).Seconds()}
+}
+
 // A measurement covers one or more steps of a row, without a gap between them.
 type measurement struct {
 	cluster *cluster
 	row     row
 	perfDir string
 	// The usage before the first step.
-	before usage
+	before proc.Usage
 	// The total time of the steps so far.
 	elapsed time.Duration
 }
@@ -112,9 +119,9 @@ func (m *measurement) extend(name string, step func(), quiet time.Duration) samp
 		stopProfile := c.startProfile(m.perfDir, name)
 		defer stopProfile()
 	}
-	if m.before.at.IsZero() {
-		c.resetPeakMemory()
-		m.before = c.usage()
+	if m.before.At.IsZero() {
+		must(proc.TakePeakMemory(c.Pids()...))
+		m.before = must(c.Usage())
 	}
 
 	begun := time.Now()
@@ -122,15 +129,15 @@ func (m *measurement) extend(name string, step func(), quiet time.Duration) samp
 	m.elapsed += time.Since(begun)
 
 	after, idleRate := c.settle(quiet)
-	cpuSeconds := (after.cpu - m.before.cpu).Seconds()
+	cpuSeconds := (after.CPU - m.before.CPU).Seconds()
 	if !m.row.isIdle {
-		cpuSeconds -= idleRate * after.at.Sub(m.before.at).Seconds()
+		cpuSeconds -= idleRate * after.At.Sub(m.before.At).Seconds()
 	}
 	return sample{
 		timeSeconds:    m.elapsed.Seconds(),
 		cpuTimeSeconds: cpuSeconds,
-		writtenBytes:   float64(after.writtenBytes - m.before.writtenBytes),
-		anonymousBytes: c.memoryBytes("RssAnon"),
-		peakBytes:      c.memoryBytes("VmHWM"),
+		writtenBytes:   after.WrittenBytes - m.before.WrittenBytes,
+		anonymousBytes: must(proc.MemoryBytes(proc.AnonymousMemory, c.Pids()...)),
+		peakBytes:      must(proc.MemoryBytes(proc.PeakMemory, c.Pids()...)),
 	}
 }

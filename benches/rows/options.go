@@ -3,17 +3,13 @@
 package main
 
 import (
-	"cmp"
-	"errors"
 	"flag"
 	"fmt"
-	"io"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
-	"strings"
 	"time"
+
+	"stele.dev/benches/launcher"
 )
 
 const help = `Measures ordinary kinds of work on etcd and stele, and prints stele's share of etcd's costs.
@@ -24,7 +20,7 @@ Rows and servers:
   --all              also the row with 2 GB of data, which a default run leaves out
   --list             print the names of the selected rows, and measure nothing
   --also NAME=PATH   one more binary, such as an older stele; may be repeated
-  --members N        1 or 3 (default 1)
+  --members N        1 or 3 (default 1); the group three always has 3
   --runs N           the servers take turns N times, and the figures are medians (default 3)
 
 Data:
@@ -39,7 +35,7 @@ Measurement:
   --quiet TIME       how long the members must be quiet after writes (default 1.2s); a row's costs
                      then include all background work that begins within this time
   --perf DIR         record each row with perf, as DIR/GROUP-ROW-SERVER.data; use --runs 1
-  --port N           the first of 6 ports on 127.0.0.1 (default 12740)
+  --port N           the first of 8 ports on 127.0.0.1 (default 12740)
   --data DIR         for the servers' temporary data, on a real disk (default: TMPDIR)
   --out DIR          for the figures and the logs (default rows-results)
 `
@@ -55,36 +51,27 @@ const (
 const maxScale = 100
 
 type options struct {
+	launcher.Options
 	shape
 	// The selected rows.
 	groups []group
 	// etcd, stele, and then those of --also.
-	targets             []target
-	members, runs, port int
-	quiet               time.Duration
-	isCold, isList      bool
-	perf, data, out     string
-}
-
-// A target is a server that is measured.
-type target struct {
-	name, binary string
+	targets        []launcher.Target
+	members        int
+	quiet          time.Duration
+	isCold, isList bool
+	perf           string
 }
 
 func readOptions(arguments []string) (options, error) {
-	var o options
-	var others []string
+	o := options{Options: launcher.Options{Runs: 3, Port: 12740, Out: "rows-results"}}
+	var others launcher.Repeated
 	set := flag.NewFlagSet("rows", flag.ContinueOnError)
-	set.SetOutput(io.Discard)
 	only := set.String("only", "", "")
 	wantsAll := set.Bool("all", false, "")
 	set.BoolVar(&o.isList, "list", false, "")
-	set.Func("also", "", func(text string) error {
-		others = append(others, text)
-		return nil
-	})
+	set.Var(&others, "also", "")
 	set.IntVar(&o.members, "members", 1, "")
-	set.IntVar(&o.runs, "runs", 3, "")
 	set.IntVar(&o.scale, "scale", defaultShape.scale, "")
 	set.IntVar(&o.keyBytes, "key-bytes", defaultShape.keyBytes, "")
 	set.Float64Var(&o.valueFactor, "value-factor", defaultShape.valueFactor, "")
@@ -93,14 +80,8 @@ func readOptions(arguments []string) (options, error) {
 	set.BoolVar(&o.isCold, "cold", false, "")
 	set.DurationVar(&o.quiet, "quiet", 1200*time.Millisecond, "")
 	set.StringVar(&o.perf, "perf", "", "")
-	set.IntVar(&o.port, "port", 12740, "")
-	set.StringVar(&o.data, "data", os.TempDir(), "")
-	set.StringVar(&o.out, "out", "rows-results", "")
-	if err := set.Parse(arguments); err != nil {
+	if err := o.Parse(set, arguments); err != nil {
 		return o, err
-	}
-	if set.NArg() > 0 {
-		return o, fmt.Errorf("%q is not an option; options begin with --", set.Arg(0))
 	}
 	if err := o.checkValues(); err != nil {
 		return o, err
@@ -117,7 +98,11 @@ func readOptions(arguments []string) (options, error) {
 	if o.isList {
 		return o, nil
 	}
-	o.targets, err = findTargets(others)
+	o.targets, err = launcher.FindTargets("etcd", "stele")
+	if err != nil {
+		return o, err
+	}
+	o.targets, err = launcher.AddTargets(o.targets, others)
 	return o, err
 }
 
@@ -127,8 +112,6 @@ func (o options) checkValues() error {
 	switch {
 	case o.members != 1 && o.members != 3:
 		return fmt.Errorf("--members %d: choose 1 or 3", o.members)
-	case o.runs < 1:
-		return fmt.Errorf("--runs %d: choose at least 1", o.runs)
 	case o.scale < 1 || o.scale > maxScale:
 		return fmt.Errorf("--scale %d: choose from 1 to %d", o.scale, maxScale)
 	case o.keyBytes < minKeyBytes || o.keyBytes > maxKeyBytes:
@@ -139,10 +122,6 @@ func (o options) checkValues() error {
 		return fmt.Errorf("--txn-ops %d: choose from 1 to %d", o.txnOps, maxTxnOps)
 	case o.quiet < quietAfterReads:
 		return fmt.Errorf("--quiet %v: choose at least %v", o.quiet, quietAfterReads)
-	case o.port < 1 || o.port > 65530:
-		return fmt.Errorf("--port %d: choose a port from 1 to 65530", o.port)
-	case o.data == "" || o.out == "":
-		return errors.New("--data and --out need the name of a folder")
 	}
 	if o.perf != "" {
 		if _, err := exec.LookPath("perf"); err != nil {
@@ -150,54 +129,4 @@ func (o options) checkValues() error {
 		}
 	}
 	return nil
-}
-
-// A target's name becomes part of file names.
-var targetName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]*$`)
-
-// findTargets returns etcd, stele and the others, each of which is given as NAME=PATH.
-func findTargets(others []string) ([]target, error) {
-	etcd, err := findTarget("etcd", "STELE_REFERENCE_ETCD")
-	if err != nil {
-		return nil, err
-	}
-	stele, err := findTarget("stele", "STELE_BINARY")
-	if err != nil {
-		return nil, err
-	}
-
-	targets := []target{etcd, stele}
-	for _, text := range others {
-		name, path, hasPath := strings.Cut(text, "=")
-		if !hasPath || !targetName.MatchString(name) {
-			return nil, fmt.Errorf("--also %q: write NAME=PATH, with a name of letters, digits, dots and dashes", text)
-		}
-		for _, earlier := range targets {
-			if earlier.name == name {
-				return nil, fmt.Errorf("--also %q: the name %s is taken; choose another", text, name)
-			}
-		}
-		binary, err := exec.LookPath(path)
-		if err != nil {
-			return nil, fmt.Errorf("--also %q: %w", text, err)
-		}
-		targets = append(targets, target{name, binary})
-	}
-	return targets, nil
-}
-
-func findTarget(name, variable string) (target, error) {
-	binary, err := exec.LookPath(cmp.Or(os.Getenv(variable), name))
-	if err != nil {
-		return target{}, fmt.Errorf("set %s to the binary of %s: %w", variable, name, err)
-	}
-	return target{name, binary}, nil
-}
-
-// restoreTool returns the program that has `snapshot restore`. For etcd, that is the etcdutl beside it.
-func (t target) restoreTool() string {
-	if strings.HasPrefix(filepath.Base(t.binary), "etcd") {
-		return filepath.Join(filepath.Dir(t.binary), "etcdutl")
-	}
-	return t.binary
 }

@@ -17,14 +17,14 @@ import (
 // startProfile returns once perf records. The returned function stops it.
 func (c *cluster) startProfile(dir, rowName string) (stop func()) {
 	var pids []string
-	for _, process := range c.processes.Running {
-		pids = append(pids, fmt.Sprint(process.Pid))
+	for _, pid := range c.Pids() {
+		pids = append(pids, fmt.Sprint(pid))
 	}
 	if len(pids) == 0 {
 		return func() {}
 	}
 
-	name := strings.ReplaceAll(rowName, "/", "-") + "-" + c.target.name + ".data"
+	name := strings.ReplaceAll(rowName, "/", "-") + "-" + c.Target.Name + ".data"
 	// perf begins disabled. It reads commands from its stdin, and confirms them on its stdout.
 	perf := exec.Command("perf", "record", "--no-buildid-cache", "--freq=999", "--call-graph=dwarf,16384",
 		"--delay=-1", "--control=fd:0,1", "--pid="+strings.Join(pids, ","), "--output="+filepath.Join(dir, name))

@@ -94,7 +94,7 @@ func atRest(sets ...data) func(*cluster) {
 		c.settle(c.quiet)
 
 		// A member's first list makes stele start a merge, within half a second. That is no cost of the rows.
-		for _, url := range c.clientURLs() {
+		for _, url := range c.ClientURLs() {
 			client := c.connect(clientv3.Config{Endpoints: []string{url}})
 			must(client.Get(c.ctx, sets[0].prefix, clientv3.WithPrefix(), clientv3.WithLimit(1)))
 			check(client.Close())
@@ -103,11 +103,26 @@ func atRest(sets ...data) func(*cluster) {
 	}
 }
 
+// throughFollower is the setup of a cluster whose client uses only one follower.
+func throughFollower(c *cluster) {
+	must(c.LeadFromFirst(c.ctx))
+	c.replaceClient(clientv3.Config{Endpoints: []string{c.ClientURL(c.Size - 1)}})
+}
+
 // warm runs the first operation once before the measurement.
 func warm(w work) work {
 	return func(c *cluster, ops int) operation {
 		op := w(c, ops)
 		op(0)
+		return op
+	}
+}
+
+// repeated runs all operations once before the measurement, so the members have cached what they read.
+func repeated(w work) work {
+	return func(c *cluster, ops int) operation {
+		op := w(c, ops)
+		parallel(ops, 1, op)
 		return op
 	}
 }

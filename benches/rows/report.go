@@ -6,36 +6,28 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"strings"
+
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/report"
 )
 
 const legend = `Each share is a ratio of medians. "+" marks an added row, which the mean leaves out.
 With "<" or ">", one of the two costs is below the noise, and with "-" both are.
 `
 
-// The row, the comparison, five shares, and the two CPU times.
-const lineFormat = "%-44s %-*s %7s %7s %7s %7s %7s  %s\n"
-
 // The columns of the saved costs. The first three are for one operation.
 const costColumns = "time_us\tcpu_us\twritten_bytes\tanonymous_mb\tpeak_mb"
 
-type report struct {
+type printer struct {
 	out         io.Writer
-	targets     []target
+	targets     []launcher.Target
 	comparisons []comparison
-	// Of the column with the comparisons.
-	width   int
-	results []result
+	results     []result
 }
 
-func newReport(out io.Writer, targets []target) *report {
-	r := &report{out: out, targets: targets, comparisons: comparisons(targets)}
-	for _, c := range r.comparisons {
-		r.width = max(r.width, len(c.String()))
-	}
-	return r
+func newPrinter(out io.Writer, targets []launcher.Target) *printer {
+	return &printer{out: out, targets: targets, comparisons: comparisons(targets)}
 }
 
 func printNames(out io.Writer, groups []group) {
@@ -53,42 +45,40 @@ func (r result) label() string {
 	return r.name
 }
 
-func (r *report) printLegend(o options) {
+func (r *printer) printLegend(o options) {
 	for _, t := range r.targets {
-		fmt.Fprintf(r.out, "%s: %s\n", t.name, t.binary)
+		fmt.Fprintf(r.out, "%s: %s\n", t.Name, t.Binary)
 	}
 	fmt.Fprintf(r.out, "--runs %d --members %d --scale %d --key-bytes %d --value-factor %v --txn-ops %d",
-		o.runs, o.members, o.scale, o.keyBytes, o.valueFactor, o.txnOps)
+		o.Runs, o.members, o.scale, o.keyBytes, o.valueFactor, o.txnOps)
 	fmt.Fprintf(r.out, " --incompressible=%v --cold=%v --quiet %v\n", o.isIncompressible, o.isCold, o.quiet)
 	fmt.Fprint(r.out, legend)
 }
 
 // add prints the results of one group.
-func (r *report) add(results []result) {
+func (r *printer) add(results []result) {
 	r.results = append(r.results, results...)
-	fmt.Fprintln(r.out)
-	fmt.Fprintf(r.out, lineFormat, "row", r.width, "share", "time", "CPU", "written", "anon", "peak", "CPU of one operation")
+	lines := [][]string{{"row", "share", "time", "CPU", "written", "anon", "peak", "CPU of one operation"}}
 	for _, row := range results {
 		for _, c := range r.comparisons {
-			r.printLine(row, c)
+			lines = append(lines, row.cells(c))
 		}
 	}
+	fmt.Fprint(r.out, "\n", report.Align(lines))
 }
 
-func (r *report) printLine(row result, c comparison) {
-	own, base, isComplete := c.medians(row)
+func (r result) cells(c comparison) []string {
+	cells := []string{r.label(), c.String()}
+	own, base, isComplete := c.medians(r)
 	if !isComplete {
-		fmt.Fprintf(r.out, "%-44s %-*s not measured\n", row.label(), r.width, c)
-		return
+		return append(cells, "not measured")
 	}
-	cells := []any{row.label(), r.width, c}
 	for measured := range costCount {
-		cells = append(cells, shareOf(own, base, measured))
+		cells = append(cells, shareOf(own, base, measured).String())
 	}
-	ownUs := row.microseconds(own[cpuTimeSeconds])
-	baseUs := row.microseconds(base[cpuTimeSeconds])
-	cells = append(cells, fmt.Sprintf("%.0f / %.0f us", ownUs, baseUs))
-	fmt.Fprintf(r.out, lineFormat, cells...)
+	ownUs := r.microseconds(own[cpuTimeSeconds])
+	baseUs := r.microseconds(base[cpuTimeSeconds])
+	return append(cells, fmt.Sprintf("%.0f / %.0f us", ownUs, baseUs))
 }
 
 // microseconds converts a time of the whole row to that of one operation.
@@ -96,7 +86,7 @@ func (r result) microseconds(seconds float64) float64 {
 	return seconds * 1e6 / float64(r.ops)
 }
 
-func (r *report) printSummary() {
+func (r *printer) printSummary() {
 	for _, c := range r.comparisons {
 		cpu := c.summarize(r.results, cpuTimeSeconds)
 		written := c.summarize(r.results, writtenBytes)
@@ -107,7 +97,7 @@ func (r *report) printSummary() {
 	}
 }
 
-func (r *report) printMean(cpu summary) {
+func (r *printer) printMean(cpu summary) {
 	if len(cpu.core) == 0 {
 		fmt.Fprintln(r.out, "  no geometric mean, because no core row was measured")
 		return
@@ -123,20 +113,20 @@ func (r *report) printMean(cpu summary) {
 	}
 }
 
-func (r *report) printWorst(what string, s summary) {
+func (r *printer) printWorst(what string, s summary) {
 	if s.worstName != "" {
 		fmt.Fprintf(r.out, "  worst row in %s: %s, %s\n", what, s.worstName, s.worst)
 	}
 }
 
 // save writes medians.tsv, and runs.tsv with every single run.
-func (r *report) save(dir string) error {
+func (r *printer) save(o launcher.Options) error {
 	var ofMedians, ofRuns strings.Builder
 	fmt.Fprintf(&ofMedians, "row\tis_added\ttarget\truns\t%s\n", costColumns)
 	fmt.Fprintf(&ofRuns, "row\tis_added\ttarget\trun\t%s\n", costColumns)
 	for _, row := range r.results {
 		for _, t := range r.targets {
-			runs := row.runs[t.name]
+			runs := row.runs[t.Name]
 			for i, run := range runs {
 				row.writeLine(&ofRuns, t, i+1, run)
 			}
@@ -145,14 +135,12 @@ func (r *report) save(dir string) error {
 			}
 		}
 	}
-	return errors.Join(
-		os.WriteFile(filepath.Join(dir, "medians.tsv"), []byte(ofMedians.String()), 0o644),
-		os.WriteFile(filepath.Join(dir, "runs.tsv"), []byte(ofRuns.String()), 0o644))
+	return errors.Join(o.Save("medians.tsv", ofMedians.String()), o.Save("runs.tsv", ofRuns.String()))
 }
 
-func (r result) writeLine(file io.Writer, t target, run int, s sample) {
+func (r result) writeLine(file io.Writer, t launcher.Target, run int, s sample) {
 	fmt.Fprintf(file, "%s\t%v\t%s\t%d\t%.1f\t%.1f\t%.0f\t%.1f\t%.1f\n",
-		r.name, r.isAdded, t.name, run,
+		r.name, r.isAdded, t.Name, run,
 		r.microseconds(s[timeSeconds]),
 		r.microseconds(s[cpuTimeSeconds]),
 		s[writtenBytes]/float64(r.ops),

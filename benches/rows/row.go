@@ -13,6 +13,8 @@ type group struct {
 	// The group runs only with --all.
 	isOptional bool
 	hasTLS     bool
+	// Zero for the number of --members.
+	members int
 	// For the servers, which otherwise have their default options.
 	flags []string
 	setup func(c *cluster)
@@ -30,6 +32,8 @@ type row struct {
 	hasCompaction bool
 	// The members' idle CPU time is what the row measures, so it is not subtracted.
 	isIdle bool
+	// The costs are those of the commands that the row runs, and not the members'.
+	isOfCommand bool
 }
 
 // A work prepares a row of that many operations, and returns the operation. Only the operations
@@ -62,6 +66,11 @@ func (r row) andCompact() row {
 
 func (r row) whileIdle() row {
 	r.isIdle = true
+	return r
+}
+
+func (r row) ofCommand() row {
+	r.isOfCommand = true
 	return r
 }
 

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"stele.dev/benches/launcher"
 )
 
 const KB = 1024
@@ -22,6 +23,8 @@ func table(s shape) []group {
 		upkeepGroups(s),
 		connectionGroups(s),
 		memberGroups(s),
+		unbatchedGroups(s),
+		commandGroups(s),
 	)
 }
 
@@ -68,6 +71,7 @@ func readGroups(s shape) []group {
 			core("pages-100k", 1, 1, pages(many, 0)),
 			core("pages-100k-beside-writes", 1, 1, pages(many, 5)),
 			core("get-after-restart", 3000, 1, afterRestart(gets(many))),
+			added("prefix-of-10-warm", 2000, 1, repeated(shortLists(many, 10))),
 		}},
 		{name: "sort", setup: atRest(few, sorted), rows: []row{
 			core("first-create-of-10", 2000, 1, first(few, clientv3.SortByCreateRevision)),
@@ -197,8 +201,9 @@ func memberGroups(s shape) []group {
 	n := s.scaled
 	none := s.data(1, 0, 1)
 	of10KB := s.data(2, n(200_000), 10*KB)
+	joined := s.data(3, n(50_000), 256)
 	// kubeadm passes this gate, so each of its starts hashes the whole store.
-	checkedStart := []string{"--feature-gates=InitialCorruptCheck=true", largeQuota}
+	checkedStart := []string{"--feature-gates=InitialCorruptCheck=true", launcher.LargeQuotaFlag}
 	return []group{
 		{name: "empty", rows: []row{
 			core("idle-second", 4, 1, idle).whileIdle(),
@@ -209,8 +214,40 @@ func memberGroups(s shape) []group {
 		{name: "small", rows: []row{
 			added("50k-writes-to-1k-keys", n(50), 1, rewrites(1000, 256)),
 		}},
+		{name: "member", setup: atRest(joined), rows: []row{
+			added("add-to-50k", 1, 1, join(joined)),
+		}},
 		{name: "2GB", isOptional: true, flags: checkedStart, setup: atRest(of10KB), rows: []row{
 			added("start-with-corrupt-check", 1, 1, start(of10KB)),
+		}},
+	}
+}
+
+// unbatchedGroups have the work of clusters that idle, or serve one write at a time.
+func unbatchedGroups(s shape) []group {
+	return []group{
+		{name: "three", members: 3, setup: throughFollower, rows: []row{
+			added("idle-second", 4, 1, idle).whileIdle(),
+			added("compare-and-swap", 2000, 1, compareAndSwap),
+		}},
+		{name: "service", rows: []row{
+			added("lock-1", 500, 1, lockService),
+			added("lock-20", 500, 20, lockService),
+			added("election-1", 500, 1, electionService),
+			added("election-20", 500, 20, electionService),
+		}},
+		{name: "fan-out", rows: []row{
+			added("1k-watchers", 100, 1, fanOut(s.scaled(1000))),
+		}},
+	}
+}
+
+func commandGroups(s shape) []group {
+	once := &history{data: s.data(1, s.scaled(50_000), 256), versions: 1}
+	return []group{
+		{name: "command", setup: withHistory(once), rows: []row{
+			added("get-json-50k", 3, 1, getAsJSON(once.data)).ofCommand(),
+			added("watch-json-50k", 3, 1, watchAsJSON(once)).ofCommand(),
 		}},
 	}
 }

@@ -90,8 +90,7 @@ func authenticate(c *cluster, _ int) operation {
 // asUser replaces the cluster's client, so the group's later rows also run as that user.
 func asUser(w work) work {
 	return func(c *cluster, ops int) operation {
-		c.client.Close()
-		c.client = c.connect(clientv3.Config{Endpoints: c.clientURLs(), Username: reader, Password: password})
+		c.replaceClient(clientv3.Config{Endpoints: c.ClientURLs(), Username: reader, Password: password})
 		return w(c, ops)
 	}
 }

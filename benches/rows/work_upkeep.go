@@ -52,7 +52,7 @@ func defragment(d data) work {
 	return func(c *cluster, _ int) operation {
 		c.atEnd(func() { c.verifyCount(d) })
 		return func(int) {
-			for _, url := range c.clientURLs() {
+			for _, url := range c.ClientURLs() {
 				must(c.client.Defragment(c.ctx, url))
 			}
 		}
@@ -85,7 +85,7 @@ func (c *cluster) compactBeyond(d data, old int64) {
 
 func restore(d data) work {
 	return func(c *cluster, _ int) operation {
-		file := filepath.Join(c.dir, "snapshot.db")
+		file := filepath.Join(c.TempDir, "snapshot.db")
 		check(os.WriteFile(file, c.downloadSnapshot(), 0o600))
 		c.wipe()
 		c.atEnd(func() { c.verifyAll(d) })
@@ -114,6 +114,22 @@ func start(d data) work {
 			}
 		})
 		return func(int) { c.start() }
+	}
+}
+
+// join lasts from the start of a new learner until it serves all keys. Its costs count as the members'.
+func join(d data) work {
+	return func(c *cluster, _ int) operation {
+		id := must(c.AddLearner(c.ctx, c.client))
+		revision := c.revision()
+		c.atEnd(func() {
+			learner := must(c.Connect(c.ctx, c.Size))
+			defer learner.Close()
+			response := must(learner.Get(c.ctx, d.prefix, clientv3.WithPrefix(), clientv3.WithSerializable()))
+			d.verify(response.Kvs, 0, d.keys)
+			check(c.RemoveLearner(c.ctx, c.client, id))
+		})
+		return func(int) { check(c.StartLearner(c.ctx, revision)) }
 	}
 }
 

@@ -1,4 +1,4 @@
-// Watchers that catch up from an old revision, and the creation of watchers.
+// Watchers that catch up from an old revision, many watchers of one prefix, and the creation of watchers.
 
 package main
 
@@ -57,6 +57,26 @@ func (c *cluster) replay(h *history, keys int, wantsPrevKV bool) {
 			h.verifyValue(event.PrevKv, i, versions[i]-1)
 		}
 	})
+}
+
+// fanOut puts a key in each operation, and waits until that many watchers have the event. They share a stream.
+func fanOut(count int) work {
+	return func(c *cluster, ops int) operation {
+		d := c.newData(ops, 256)
+		var all []clientv3.WatchChan
+		for range count {
+			responses, cancel := c.watch(d.prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+			c.atEnd(cancel)
+			expect("created", (<-responses).Created, true)
+			all = append(all, responses)
+		}
+		return func(i int) {
+			c.do(d.put(i, 1))
+			for _, responses := range all {
+				receive(responses, 1, func(event *clientv3.Event) { d.verifyValue(event.Kv, i, 1) })
+			}
+		}
+	}
 }
 
 // watchers creates one watcher in each operation. They stay until the group ends.

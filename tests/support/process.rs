@@ -33,7 +33,7 @@ pub enum Program {
     Etcd,
     /// The newest patch of the same line as `Etcd`.
     PatchedEtcd,
-    /// The current executable. The benchmark runs itself as a server.
+    /// The current executable.
     Itself,
 }
 
@@ -107,15 +107,6 @@ impl Settings {
             parent: None,
             patience: PATIENCE,
             launcher: Vec::new(),
-        }
-    }
-
-    /// The CPUs to run on, in the format of `taskset`.
-    #[must_use]
-    pub fn processors(self, processors: Option<String>) -> Settings {
-        match processors {
-            Some(list) => self.launcher(&["taskset", "--cpu-list", &list]),
-            None => self,
         }
     }
 

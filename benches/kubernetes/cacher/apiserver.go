@@ -21,6 +21,7 @@ import (
 	"k8s.io/apiserver/pkg/storage/cacher/delegator"
 	"k8s.io/apiserver/pkg/storage/storagebackend"
 	"k8s.io/apiserver/pkg/storage/storagebackend/factory"
+	"stele.dev/benches/launcher"
 )
 
 const (
@@ -107,7 +108,7 @@ func awaitCache(ctx context.Context, cache *cacher.Cacher) error {
 	}
 	// Kubernetes checks the members' versions in the background.
 	for !delegator.ConsistentReadSupported() {
-		if !sleep(ctx, pollInterval) {
+		if !launcher.Sleep(ctx, pollInterval) {
 			return fmt.Errorf("consistent reads from the cache were not enabled: %w", ctx.Err())
 		}
 	}

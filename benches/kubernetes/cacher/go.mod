@@ -8,10 +8,10 @@ require (
 	k8s.io/apimachinery v0.38.0
 	k8s.io/apiserver v0.38.0
 	k8s.io/klog/v2 v2.140.0
-	stele.dev/launcher v0.0.0
+	stele.dev/benches v0.0.0
 )
 
-replace stele.dev/launcher => ../launcher
+replace stele.dev/benches => ../..
 
 require (
 	github.com/beorn7/perks v1.0.1 // indirect

@@ -3,18 +3,16 @@
 package main
 
 import (
-	"cmp"
 	"flag"
 	"fmt"
-	"io"
-	"os"
-	"os/exec"
 	"strconv"
 	"strings"
 	"time"
+
+	"stele.dev/benches/launcher"
 )
 
-const usage = `Times one client's gets and lists through the watch cache of Kubernetes 1.38.
+const help = `Times one client's gets and lists through the watch cache of Kubernetes 1.38.
 The binaries are STELE_REFERENCE_ETCD and STELE_BINARY, or else etcd and stele in PATH.
 
   --writes LIST       writes a second to another resource (default 50,200,1000)
@@ -30,44 +28,23 @@ The binaries are STELE_REFERENCE_ETCD and STELE_BINARY, or else etcd and stele i
 const maxWriteRate = 10_000
 
 type options struct {
-	targets    []target
+	launcher.Options
+	targets    []launcher.Target
+	steleFlags launcher.Repeated
 	writeRates []int
-	runs, port int
 	duration   time.Duration
-	data, out  string
-}
-
-type target struct {
-	name, binary string
-	flags        []string
 }
 
 func readOptions(arguments []string) (options, error) {
-	var o options
-	var steleFlags []string
+	o := options{Options: launcher.Options{Runs: 3, Port: 12720, Out: "consistent-reads-results"}}
 	set := flag.NewFlagSet("consistent-reads", flag.ContinueOnError)
-	set.SetOutput(io.Discard)
 	rates := set.String("writes", "50,200,1000", "")
-	set.IntVar(&o.runs, "runs", 3, "")
-	set.IntVar(&o.port, "port", 12720, "")
 	set.DurationVar(&o.duration, "duration", 1250*time.Millisecond, "")
-	set.StringVar(&o.data, "data", os.TempDir(), "")
-	set.StringVar(&o.out, "out", "consistent-reads-results", "")
-	set.Func("stele-flag", "", func(text string) error {
-		steleFlags = append(steleFlags, text)
-		return nil
-	})
-	if err := set.Parse(arguments); err != nil {
+	set.Var(&o.steleFlags, "stele-flag", "")
+	if err := o.Parse(set, arguments); err != nil {
 		return o, err
 	}
-	switch {
-	case set.NArg() > 0:
-		return o, fmt.Errorf("%q is not an option; options begin with --", set.Arg(0))
-	case o.runs < 1:
-		return o, fmt.Errorf("--runs %d: choose at least 1", o.runs)
-	case o.port < 1 || o.port > 65530:
-		return o, fmt.Errorf("--port %d: choose a port from 1 to 65530", o.port)
-	case o.duration < 250*time.Millisecond:
+	if o.duration < 250*time.Millisecond {
 		return o, fmt.Errorf("--duration %v: choose at least 250ms", o.duration)
 	}
 	for text := range strings.SplitSeq(*rates, ",") {
@@ -78,22 +55,7 @@ func readOptions(arguments []string) (options, error) {
 		o.writeRates = append(o.writeRates, rate)
 	}
 
-	etcd, err := findTarget("etcd", "STELE_REFERENCE_ETCD", nil)
-	if err != nil {
-		return o, err
-	}
-	stele, err := findTarget("stele", "STELE_BINARY", steleFlags)
-	if err != nil {
-		return o, err
-	}
-	o.targets = []target{etcd, stele}
-	return o, nil
-}
-
-func findTarget(name, variable string, flags []string) (target, error) {
-	binary, err := exec.LookPath(cmp.Or(os.Getenv(variable), name))
-	if err != nil {
-		return target{}, fmt.Errorf("set %s to the binary of %s: %w", variable, name, err)
-	}
-	return target{name, binary, flags}, nil
+	var err error
+	o.targets, err = launcher.FindTargets("etcd", "stele")
+	return o, err
 }

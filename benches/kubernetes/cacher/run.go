@@ -4,12 +4,12 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"syscall"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"stele.dev/benches/launcher"
+	"stele.dev/benches/report"
 )
 
 // The API servers, named after the members that their reads and their watch use.
@@ -20,27 +20,29 @@ const (
 	differentMembers = "different"
 )
 
-func run(ctx context.Context, o options, t target, number int, out results) (err error) {
-	dir, err := os.MkdirTemp(o.data, "consistent-reads-")
-	if err != nil {
-		return err
-	}
-	ctx, abort := context.WithCancelCause(ctx)
-	c := &cluster{target: t, port: o.port, dir: dir}
-	c.LogStem = filepath.Join(o.out, fmt.Sprint(t.name, "-run", number))
-	c.OnExit = abort
-	defer func() {
-		if ctx.Err() != nil {
-			err = context.Cause(ctx)
-		}
-		abort(nil)
-		err = errors.Join(err, c.Stop(0, syscall.SIGKILL), os.RemoveAll(dir))
-	}()
-	urls, err := c.start(ctx)
-	if err != nil {
-		return err
-	}
+const (
+	members      = 3
+	startTimeout = time.Minute
+	pollInterval = 20 * time.Millisecond
+)
 
+func run(ctx context.Context, o options, t launcher.Target, number int, out *report.Figures) error {
+	return o.WithCluster(ctx, t, members, fmt.Sprint(t.Name, "-run", number), func(ctx context.Context, c *launcher.Cluster) error {
+		if t.Name == "stele" {
+			c.Flags = o.steleFlags
+		}
+		if err := c.Start(ctx); err != nil {
+			return err
+		}
+		if _, err := c.LeadFromFirst(ctx); err != nil {
+			return err
+		}
+		return measureRates(ctx, o, c, out)
+	})
+}
+
+func measureRates(ctx context.Context, o options, c *launcher.Cluster, out *report.Figures) error {
+	urls := c.ClientURLs()
 	usual := &apiServer{name: allMembers}
 	defer usual.stop()
 	if err := usual.start(ctx, urls, nil); err != nil {
@@ -51,19 +53,19 @@ func run(ctx context.Context, o options, t target, number int, out results) (err
 	if err := split.start(ctx, urls[:1], urls[1:2]); err != nil {
 		return err
 	}
-	client, err := connect(ctx, urls...)
+	client, err := c.ConnectWith(ctx, clientv3.Config{Endpoints: urls})
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	r := &reader{others: &writer{client: client, abort: abort}}
+	r := &reader{others: &writer{client: client, abort: c.Abort}}
 	if err := r.createPod(ctx, usual); err != nil {
 		return err
 	}
 
 	for _, rate := range o.writeRates {
 		work := func() error {
-			return measureRate(ctx, r, [2]*apiServer{usual, split}, cell{target: t.name, rate: rate}, o.duration, out)
+			return measureRate(ctx, r, [2]*apiServer{usual, split}, c.Target.Name, rate, o.duration, out)
 		}
 		if err := r.others.during(ctx, rate, work); err != nil {
 			return fmt.Errorf("with %d writes a second: %w", rate, err)
@@ -72,25 +74,25 @@ func run(ctx context.Context, o options, t target, number int, out results) (err
 	return nil
 }
 
-// measureRate fills the cells of one target and rate.
-func measureRate(ctx context.Context, r *reader, servers [2]*apiServer, at cell, duration time.Duration, out results) error {
+// measureRate adds the figures of one target and rate.
+func measureRate(ctx context.Context, r *reader, servers [2]*apiServer, target string, rate int, duration time.Duration, out *report.Figures) error {
 	// The check comes first, because it also warms up the connections.
 	checked, err := r.checkUpdates(ctx, servers)
 	if err != nil {
 		return err
 	}
-	fmt.Printf("%d writes a second: %d reads after an update were current\n", at.rate, checked)
+	fmt.Printf("%d writes a second: %d reads after an update were current\n", rate, checked)
 	for _, server := range servers {
 		for _, kind := range reads {
 			times, err := r.measure(ctx, server, kind, duration)
 			if err != nil {
 				return err
 			}
-			at.members = server.name
-			at.read = kind.name
-			l := latencyOf(times)
-			out[at] = append(out[at], l)
-			fmt.Printf("  %-4s %-9s %6d reads, mean %6.2f ms, p99 %6.2f ms\n", at.read, at.members, len(times), l.mean, l.p99)
+			l := report.LatencyOf(times)
+			label := fmt.Sprintf("%d writes/s, %s, %s members", rate, kind.name, server.name)
+			out.Add(label+": mean", target, l.Mean)
+			out.Add(label+": p99", target, l.P99)
+			fmt.Printf("  %-4s %-9s %6d reads, mean %6.2f ms, p99 %6.2f ms\n", kind.name, server.name, l.Calls, l.Mean, l.P99)
 		}
 	}
 	return nil

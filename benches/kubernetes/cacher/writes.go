@@ -12,6 +12,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"stele.dev/benches/launcher"
 )
 
 const (
@@ -42,7 +43,7 @@ func (w *writer) during(ctx context.Context, rate int, work func() error) error 
 	begun := time.Now()
 	writes.Go(func() {
 		interval := time.Second / time.Duration(rate)
-		for sleep(planning, time.Duration(started)*interval-time.Since(begun)) {
+		for launcher.Sleep(planning, time.Duration(started)*interval-time.Since(begun)) {
 			key := fmt.Sprintf("%s/leases/node-%d", registryPrefix, started%leaseKeys)
 			writes.Go(func() { w.put(ctx, key) })
 			started++

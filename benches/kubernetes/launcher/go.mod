@@ -1,3 +1,0 @@
-module stele.dev/launcher
-
-go 1.26.0
