@@ -4,7 +4,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -13,6 +12,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"stele.dev/benches/launcher"
+	"stele.dev/benches/proc"
 	"stele.dev/benches/report"
 )
 
@@ -24,10 +24,10 @@ const (
 	warmUpCalls = 20
 	// Long enough for the chores that run every second.
 	idleTime = 4 * time.Second
-	// A member has finished a call once it uses less than a tenth of this time.
-	pollInterval = 5 * time.Millisecond
-	// For one run. On a busy machine, a call takes about 0.1 s.
-	startTimeout, timeoutPerCall = 10 * time.Minute, time.Second
+	// On a busy machine, some timer's thread nearly always waits for a core, so a wait needs a limit.
+	pollInterval, maxPause = time.Millisecond, 50 * time.Millisecond
+	// The limit of one run, which is enough for a busy machine.
+	startTimeout, timeoutPerCall = 10 * time.Minute, 2 * time.Second
 )
 
 // Members run some 50 times slower than usual. With the default timeouts, they would hold elections.
@@ -169,20 +169,26 @@ func (c *caller) repeat(ctx context.Context, members *launcher.Cluster, k kind, 
 	return nil
 }
 
-// awaitQuiet lets the slowest member finish. It would otherwise handle two calls in one batch.
+// awaitQuiet lets the slowest member finish, which would otherwise handle two calls in one batch.
+// A look at the threads can miss work that passes from one to another, so two in a row must find none.
 func awaitQuiet(ctx context.Context, c *launcher.Cluster) error {
-	for ctx.Err() == nil {
-		before, beforeErr := c.Usage()
-		launcher.Sleep(ctx, pollInterval)
-		after, afterErr := c.Usage()
-		if err := cmp.Or(beforeErr, afterErr); err != nil {
+	begun := time.Now()
+	for quietLooks := 0; quietLooks < 2 && time.Since(begun) < maxPause; {
+		if !launcher.Sleep(ctx, pollInterval) {
+			return ctx.Err()
+		}
+		threads, err := proc.Threads(c.Pids()...)
+		if err != nil {
 			return err
 		}
-		if after.CPU-before.CPU < pollInterval/10 {
-			return nil
+		quietLooks++
+		for _, thread := range threads {
+			if !thread.IsAsleep {
+				quietLooks = 0
+			}
 		}
 	}
-	return ctx.Err()
+	return nil
 }
 
 // addFigures subtracts what idle members would have done during the calls.

@@ -98,6 +98,8 @@ func TakePeakMemory(pids ...int) (float64, error) {
 // A Thread's name lacks a number at its end, so that the threads of a pool have the same name.
 type Thread struct {
 	Name string
+	// False while it runs, waits for a core, or waits for a disk.
+	IsAsleep bool
 	ThreadUse
 }
 
@@ -154,7 +156,12 @@ func parseThread(status, schedstat string) (Thread, error) {
 	name, _, _ := strings.Cut(strings.TrimPrefix(status, "Name:\t"), "\n")
 	sleeps, sleepsErr := NumberAfter(status, "\nvoluntary_ctxt_switches:")
 	nanoseconds, timesErr := NumberAfter(schedstat, "")
-	return Thread{strings.TrimRight(name, "-0123456789"), ThreadUse{nanoseconds / 1e9, sleeps}}, cmp.Or(sleepsErr, timesErr)
+	thread := Thread{
+		Name:      strings.TrimRight(name, "-0123456789"),
+		IsAsleep:  strings.Contains(status, "\nState:\tS"),
+		ThreadUse: ThreadUse{nanoseconds / 1e9, sleeps},
+	}
+	return thread, cmp.Or(sleepsErr, timesErr)
 }
 
 // ReadNumber returns the number after the first occurrence of the label in a file.
