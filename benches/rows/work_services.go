@@ -1,6 +1,6 @@
 // The server's Lock and Election services.
 //
-// Their generated code is part of etcd's server, which would more than double this module's
+// Their generated code is in the module of etcd's server, which has many more
 // dependencies. So this file encodes their few fields itself.
 
 package main
