@@ -1,4 +1,4 @@
-// Command kubeload puts the load of a Kubernetes cluster on etcd and on stele, and compares them.
+// Command kubernetes puts the load of a Kubernetes cluster on etcd and on stele, and compares them.
 //
 //	options ── run ─┬─ cluster, dataset     start the servers and load them
 //	                ├─ schedule, calls      the mix, with watchers, cache and neighbour

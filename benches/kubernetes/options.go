@@ -96,7 +96,7 @@ type options struct {
 func readOptions(arguments []string) (options, error) {
 	o := options{targets: map[string][]launcher.Target{}}
 	o.Options = launcher.Options{Runs: 1, Port: 12700, Out: "kubernetes-results"}
-	set := flag.NewFlagSet("kubeload", flag.ContinueOnError)
+	set := flag.NewFlagSet("kubernetes", flag.ContinueOnError)
 	targets, names := set.String("target", "", ""), set.String("profile", "1500", "")
 	compaction, list := set.Duration("compaction", 0, ""), set.Duration("list", 0, "")
 	scale := set.Float64("scale", 1, "")

@@ -84,7 +84,7 @@ func (c *cluster) addHalfCPUGroup() error {
 	if _, err := os.Stat(filepath.Join(root, quota)); err != nil {
 		root, quota = "/sys/fs/cgroup", "cpu.max"
 	}
-	group, err := os.MkdirTemp(cmp.Or(os.Getenv("STELE_BENCH_CGROUP"), root), "kubeload-")
+	group, err := os.MkdirTemp(cmp.Or(os.Getenv("STELE_BENCH_CGROUP"), root), "bench-")
 	if err != nil {
 		return err
 	}
