@@ -39,6 +39,8 @@ pub(in crate::node) fn update_quarantine(member: &MemberData) {
 async fn report(member: &MemberData) {
     loop {
         let damage = member.damage();
+        // A raft snapshot may have replaced a wrong store.
+        update_quarantine(member);
         metrics::STELE_MEMBER_DAMAGED.set(damage.is_some().into());
         match (member.consensus.damage(), &damage) {
             (None, Some(finding)) => error!(finding, "this member is damaged"),
@@ -47,8 +49,6 @@ async fn report(member: &MemberData) {
         }
         let is_sound = damage.is_none();
         member.consensus.set_damage(damage);
-        // A raft snapshot may have replaced a wrong store.
-        update_quarantine(member);
 
         sleep(POLL_INTERVAL).await;
         if is_sound {

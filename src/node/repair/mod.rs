@@ -60,8 +60,7 @@ use crate::state::storage::data_dir::MarkerFiles;
 /// How often a member in trouble looks for a change. Asking the peers this often costs them little.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often a sound member looks for damage that no event has announced, such as a mark among the
-/// files of an installed snapshot.
+/// How often a sound member looks for damage without being woken. A missed finding must not last.
 const SOUND_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) const REPLACE_BY_HAND: &str =

@@ -315,6 +315,8 @@ impl Engine {
             replaced
         };
         let replaced = self.present.swap(next.generation);
+        // The new state may have a mark.
+        self.memory.findings.notify_waiters();
         // Unflushed writes were discarded with the old state.
         self.unflushed_bytes.store(0, Ordering::Relaxed);
         self.sizes.flushed(self.sizes.buffered_bytes());

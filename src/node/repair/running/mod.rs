@@ -75,15 +75,20 @@ impl Repairer {
     /// Returns when the node is about to restart.
     pub(in crate::node) async fn run(mut self) {
         let log_limit = WaitLogLimit::default();
+        let mut was_sound = false;
         loop {
             sleep(POLL_INTERVAL).await;
+            if was_sound {
+                self.member.until_in_trouble().await;
+            }
             if self.member.engine.take_suspicion() {
                 self.verify_store(Engine::verify).await;
             }
 
             let failures = self.failures().await;
-            match self.rules.decide(failures, Instant::now()) {
-                RepairAction::Wait if failures.is_empty() => self.member.until_in_trouble().await,
+            let action = self.rules.decide(failures, Instant::now());
+            was_sound = action == RepairAction::Wait && failures.is_empty();
+            match action {
                 RepairAction::Wait => {}
                 RepairAction::Verify => self.verify(failures).await,
                 repair => match self.repair(repair).await.map_err(|error| error.to_string()) {

@@ -76,7 +76,6 @@ impl DamageMark {
             is_damage,
         });
         drop(last);
-        self.findings.notify_waiters();
         if is_damage
             && !was_marked
             && let Some(file) = &self.file
@@ -84,6 +83,7 @@ impl DamageMark {
         {
             tracing::warn!(%error, "cannot record that the store is damaged; a restart forgets it");
         }
+        self.findings.notify_waiters();
         error
     }
 

@@ -51,8 +51,9 @@ impl Engine {
     pub fn mark_wrong(&self, wrong: WrongData) -> Result<(), StorageError> {
         let generation = self.generation();
         *generation.wrong_data.lock() = Some(wrong.clone());
+        let written = wrong.write(generation.db.path());
         self.memory.findings.notify_waiters();
-        wrong.write(generation.db.path())
+        written
     }
 
     /// Removes that mark, because an operator has chosen this data over a majority's. A state that
