@@ -13,7 +13,6 @@ use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::points::PointClient;
 use crate::usage::{Processes, disk_bytes};
 
 type Latencies = Histogram<u32>;
@@ -28,6 +27,11 @@ fn latencies() -> Latencies {
 fn record(latencies: &mut Latencies, latency: Duration) {
     let us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
     latencies.saturating_record(us);
+}
+
+pub trait Client: Send + 'static {
+    /// Performs one operation and checks the response.
+    fn operation(&mut self) -> impl Future<Output = ()> + Send;
 }
 
 /// How long a closed loop warms up, and how long it is then measured.
@@ -57,7 +61,7 @@ const OVER: u8 = 2;
 
 /// Runs all clients concurrently, first for the warm-up and then for the measured interval.
 pub async fn closed_loop(
-    clients: Vec<PointClient>,
+    clients: Vec<impl Client>,
     timing: Timing,
     processes: Processes,
 ) -> Sample {
@@ -101,7 +105,7 @@ pub async fn closed_loop(
     }
 }
 
-async fn one_loop(mut client: PointClient, phase: Arc<AtomicU8>) -> Latencies {
+async fn one_loop(mut client: impl Client, phase: Arc<AtomicU8>) -> Latencies {
     let mut latencies = latencies();
     let mut sent = Instant::now();
     loop {

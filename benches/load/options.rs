@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use lexopt::prelude::{Long, Short, ValueExt as _};
 
-use crate::target::Kind;
-
 pub const USAGE: &str = "\
 usage: make bench OPTIONS='...'
 
@@ -23,6 +21,27 @@ usage: make bench OPTIONS='...'
   --data DIR         where the servers keep their data: a disk, not memory
   --list             print the names of the scenarios
 ";
+
+/// The kinds of server, in the order in which they run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    Etcd,
+    /// An earlier build of stele, to measure the effect of a change.
+    Former,
+    Stele,
+}
+
+impl Kind {
+    pub const ALL: [Kind; 3] = [Kind::Etcd, Kind::Former, Kind::Stele];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::Etcd => "etcd",
+            Kind::Former => "former",
+            Kind::Stele => "stele",
+        }
+    }
+}
 
 #[derive(Clone, Debug)]
 pub struct Options {

@@ -11,7 +11,7 @@ use stele::internals::proto::etcdserverpb::{
 };
 
 use crate::keys::{KeySpace, random_value};
-use crate::measure::{Sample, Timing, closed_loop};
+use crate::measure::{Client, Sample, Timing, closed_loop};
 use crate::target::Target;
 use crate::wire::{Wire, is_record};
 
@@ -39,7 +39,7 @@ pub async fn run(target: &Target, point: Point, count: usize, timing: Timing) ->
     closed_loop(clients, timing, target.processes()).await
 }
 
-pub struct PointClient {
+struct PointClient {
     wire: Wire,
     point: Point,
     value_bytes: usize,
@@ -47,16 +47,17 @@ pub struct PointClient {
     random: StdRng,
 }
 
-impl PointClient {
-    /// Performs one operation and checks the response.
-    pub async fn operation(&mut self) {
+impl Client for PointClient {
+    async fn operation(&mut self) {
         match self.point {
             Point::Put => self.put().await,
             Point::Get => self.get().await,
             Point::Txn => self.txn().await,
         }
     }
+}
 
+impl PointClient {
     async fn put(&mut self) {
         let request = PutRequest {
             key: self.space.random_key(&mut self.random),

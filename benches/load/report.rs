@@ -2,8 +2,8 @@
 //! target's costs.
 
 use crate::measure::Sample;
+use crate::options::Kind;
 use crate::rounds::Row;
-use crate::target::Kind;
 
 const HEAD: [&str; 7] = [
     "op/s",

@@ -9,9 +9,9 @@ use std::time::Duration;
 use crate::leader;
 use crate::load;
 use crate::measure::{Sample, Timing};
-use crate::options::Options;
+use crate::options::{Kind, Options};
 use crate::scenarios::{Scenario, Suite};
-use crate::target::{Kind, Target};
+use crate::target::Target;
 
 /// Long enough for connections, caches and the allocator to settle.
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -25,7 +25,7 @@ pub struct Row {
 pub async fn run(suite: &Suite, options: &Options) -> Vec<Row> {
     let mut targets = Vec::new();
     for &kind in &options.targets {
-        let target = Target::start(kind, suite, options).await;
+        let target = Target::start(kind, &suite.setup, options).await;
         leader::lead_with_first(&target).await;
         load::put_all(&target).await;
         target.settle().await;

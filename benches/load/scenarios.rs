@@ -7,14 +7,11 @@ use crate::measure::{Sample, Timing};
 use crate::options::Options;
 use crate::points::{self, Point};
 use crate::progress::{self, Askers};
-use crate::target::Target;
+use crate::target::{Setup, Target};
 
 /// The scenarios that run on one set of servers with one data set.
 pub struct Suite {
-    /// The number of members in each target's cluster.
-    pub members: usize,
-    pub keys: usize,
-    pub value_bytes: usize,
+    pub setup: Setup,
     pub scenarios: Vec<Scenario>,
 }
 
@@ -64,9 +61,11 @@ fn gets_and_puts(prefix: &str, members: usize, keys: usize) -> Suite {
         }
     }
     Suite {
-        members,
-        keys,
-        value_bytes: 256,
+        setup: Setup {
+            members,
+            keys,
+            value_bytes: 256,
+        },
         scenarios,
     }
 }
@@ -94,9 +93,11 @@ fn saturation() -> Suite {
         askers,
     });
     Suite {
-        members: 3,
-        keys: 30_000,
-        value_bytes: 1024,
+        setup: Setup {
+            members: 3,
+            keys: 30_000,
+            value_bytes: 1024,
+        },
         scenarios: scenarios.into(),
     }
 }

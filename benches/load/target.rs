@@ -7,8 +7,7 @@ use stele::internals::proto::etcdserverpb::RangeRequest;
 
 use crate::keys::KeySpace;
 use crate::lean::LeanClient;
-use crate::options::Options;
-use crate::scenarios::Suite;
+use crate::options::{Kind, Options};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::usage::Processes;
@@ -17,25 +16,11 @@ use crate::wire::Wire;
 /// Large enough for the history of long rounds. The quota does not affect speed.
 const QUOTA: &str = "--quota-backend-bytes=17179869184";
 
-/// The kinds of server, in the order in which they run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    Etcd,
-    /// An earlier build of stele, to measure the effect of a change.
-    Former,
-    Stele,
-}
-
-impl Kind {
-    pub const ALL: [Kind; 3] = [Kind::Etcd, Kind::Former, Kind::Stele];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Kind::Etcd => "etcd",
-            Kind::Former => "former",
-            Kind::Stele => "stele",
-        }
-    }
+/// The size of a target and of its data.
+pub struct Setup {
+    pub members: usize,
+    pub keys: usize,
+    pub value_bytes: usize,
 }
 
 /// A running server and its data set, shared by the scenarios of a suite.
@@ -51,15 +36,15 @@ pub struct Target {
 }
 
 impl Target {
-    /// Starts the suite's members, each in an empty directory.
-    pub async fn start(kind: Kind, suite: &Suite, options: &Options) -> Target {
+    /// Starts the members, each in an empty directory.
+    pub async fn start(kind: Kind, setup: &Setup, options: &Options) -> Target {
         let program = match kind {
             Kind::Etcd => Program::Etcd,
             Kind::Former => Program::FormerStele,
             Kind::Stele => Program::Stele,
         };
         let settings = Settings::new(program).below(&options.data).argument(QUOTA);
-        let members = suite.members;
+        let members = setup.members;
         let (server, others) = if members == 1 {
             (Server::start(settings).await, Vec::new())
         } else {
@@ -71,8 +56,8 @@ impl Target {
             kind,
             server,
             others,
-            keys: KeySpace::new(suite.keys),
-            value_bytes: suite.value_bytes,
+            keys: KeySpace::new(setup.keys),
+            value_bytes: setup.value_bytes,
             is_tonic_only: options.is_tonic_only,
         }
     }
