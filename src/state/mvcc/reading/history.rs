@@ -6,7 +6,7 @@
 //! The source [reads ahead](super::read_ahead), but never more keys than it has read before. So a read
 //! that stops early wastes at most half of its work.
 
-use super::read_ahead::{OldRecord, ReadAhead};
+use super::read_ahead::{HistoryReadAhead, OldRecord};
 use super::source::{self, LiveKey, Source};
 use super::values::Values;
 use super::walk::{Walk, Wanted};
@@ -30,7 +30,7 @@ const KEYS_PER_LOG_ROW: u64 = if cfg!(test) { 1 } else { 4 };
 /// Reads the state after a change from a RocksDB snapshot. The change must not be below the
 /// snapshot's compacted revision.
 pub(super) struct HistorySource<'a> {
-    ahead: ReadAhead<'a>,
+    ahead: HistoryReadAhead<'a>,
     snapshot: &'a Snapshot,
     shared: &'a Shared,
     live: Rows<'a>,
@@ -56,7 +56,7 @@ impl<'a> HistorySource<'a> {
     ) -> HistorySource<'a> {
         let walk = Walk::new(snapshot, shared, &committed.history, target, *range);
         HistorySource {
-            ahead: ReadAhead::new(walk, snapshot.columns()),
+            ahead: HistoryReadAhead::new(walk, snapshot.columns()),
             snapshot,
             shared,
             live: snapshot.rows(Column::Current, range.bounds()),
@@ -101,7 +101,7 @@ impl<'a> HistorySource<'a> {
         Ok(count)
     }
 
-    /// Consumes the next live or deleted key. Returns what [`ReadAhead::take`] returns.
+    /// Consumes the next live or deleted key. Returns what [`HistoryReadAhead::take`] returns.
     fn advance(&mut self, wanted: Wanted) -> Result<Option<Option<OldRecord>>, ReadError> {
         if self.ahead.is_empty() {
             self.ahead.clear();

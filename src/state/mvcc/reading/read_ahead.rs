@@ -39,7 +39,7 @@ const MIN_ITERATED_ROWS: usize = if cfg!(test) { 2 } else { 6 };
 /// A key that was live at the target.
 pub(super) struct OldRecord {
     pub(super) sub: u32,
-    /// For [`ReadAhead::stored`].
+    /// For [`HistoryReadAhead::stored`].
     place: Range<usize>,
 }
 
@@ -49,16 +49,16 @@ enum KeyAhead {
     /// This log row has the key's record, for which there was no room.
     InRow(Revision),
     Changed {
-        /// The key's place in [`ReadAhead::keys`].
+        /// The key's place in [`HistoryReadAhead::keys`].
         key: Range<usize>,
         last_change: Revision,
         position: Position,
     },
 }
 
-/// The next keys of a read, in key order. Add keys to an empty one, call [`ReadAhead::read_log`], and
+/// The next keys of a read, in key order. Add keys to an empty one, call [`HistoryReadAhead::read_log`], and
 /// then take them. All calls in between must want the same.
-pub(super) struct ReadAhead<'a> {
+pub(super) struct HistoryReadAhead<'a> {
     pub(super) walk: Walk<'a>,
     columns: Columns<'a>,
     queue: VecDeque<KeyAhead>,
@@ -70,9 +70,9 @@ pub(super) struct ReadAhead<'a> {
     searches_at_once: bool,
 }
 
-impl<'a> ReadAhead<'a> {
-    pub(super) fn new(walk: Walk<'a>, columns: Columns<'a>) -> ReadAhead<'a> {
-        ReadAhead {
+impl<'a> HistoryReadAhead<'a> {
+    pub(super) fn new(walk: Walk<'a>, columns: Columns<'a>) -> HistoryReadAhead<'a> {
+        HistoryReadAhead {
             walk,
             columns,
             queue: VecDeque::new(),
@@ -212,7 +212,8 @@ impl<'a> ReadAhead<'a> {
                 continue;
             }
 
-            let (first, last) = (near_rows[0].0, near_rows[near_rows.len() - 1].0);
+            let first = near_rows[0].0;
+            let last = near_rows[near_rows.len() - 1].0;
             let bounds = Bounds::until(keys::successor(&last.to_bytes()));
             let mut log = columns.rows(Column::Log, bounds);
             log.seek(&first.to_bytes());
