@@ -23,7 +23,7 @@ const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// The most unsent data in a socket. By default Linux queues megabytes, and reports room only when a
 /// third of them are sent. A slow client would then look like one that reads nothing, and on a slow
-/// link, heartbeats would wait behind entries.
+/// link, pings would wait behind entries.
 const MAX_UNSENT_BYTES: u32 = 256 << 10;
 
 /// See [`limit_unread_time`].

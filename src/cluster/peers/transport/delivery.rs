@@ -117,6 +117,12 @@ impl PeerGroup {
                 "a raft snapshot cannot be sent as an ordinary message; it must come with its data",
             ));
         }
+        if message.msg_type == MessageType::MsgAppendResponse
+            && !message.reject
+            && let Some(remote) = self.remotes.read().known.get(&from)
+        {
+            remote.bulk.acknowledge(message.index);
+        }
         // If the inbox is full, the message is dropped. Raft tolerates lost messages.
         if self.local.inbox.step(message).is_err() {
             self.count_failure(from);

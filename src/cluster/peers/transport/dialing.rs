@@ -1,7 +1,8 @@
 //! Connects to a peer and monitors the connection.
 //!
 //! The peer's URLs are dialed in turn, with exponential backoff. A connection is established once
-//! the peer has answered a ping, which shows that it accepts our handshake.
+//! the peer has answered a ping, which shows that it accepts our handshake. The bulk lane then gets
+//! a second socket, because on a full link a heartbeat would wait behind the appends in a shared one.
 //!
 //! A peer speaks either stele's protocol or etcd's. Dialing first tries the one that the peer spoke
 //! last. After startup it tries stele's first. If the peer accepts the connection but not that
@@ -59,8 +60,14 @@ const OTHER_CLUSTER: &str = "cluster ID mismatch";
 
 /// A connection on which the peer has accepted our handshake.
 pub(super) enum PeerConnection {
-    Stele(PeerLink, LinkDriver),
+    Stele { fast: LaneSocket, bulk: LaneSocket },
     Etcd(EtcdSession),
+}
+
+/// One lane's HTTP/2 connection.
+pub(super) struct LaneSocket {
+    pub(super) link: PeerLink,
+    pub(super) driver: LinkDriver,
 }
 
 pub(super) struct Dialing {
@@ -252,14 +259,23 @@ impl Dialing {
 
     async fn dial_grpc(&self, url: &Url) -> Result<PeerConnection, DialFailure> {
         let headers = handshake::headers(&self.local, self.remote.id);
-        let (link, mut connection) = self.local.dialer.dial(url, headers).await?;
-        let own = OwnLink::Stele(link.clone());
+        let (link, driver) = self.local.dialer.dial(url, headers.clone()).await?;
+        let mut fast = LaneSocket { link, driver };
+        self.check_handshake(&mut fast).await?;
+
+        let (link, driver) = self.local.bulk_dialer.dial(url, headers).await?;
+        let bulk = LaneSocket { link, driver };
+        Ok(PeerConnection::Stele { fast, bulk })
+    }
+
+    async fn check_handshake(&self, socket: &mut LaneSocket) -> Result<(), DialFailure> {
+        let own = OwnLink::Stele(socket.link.clone());
         let pinged = tokio::select! {
-            ended = drive(&mut connection) => return Err(DialFailure::Protocol(ended)),
+            ended = drive(&mut socket.driver) => return Err(DialFailure::Protocol(ended)),
             pinged = self.ping(&own) => pinged,
         };
         match pinged {
-            Ok(()) => Ok(PeerConnection::Stele(link, connection)),
+            Ok(()) => Ok(()),
             // Only stele refuses handshakes, and it would refuse etcd's protocol too.
             Err(status) if status.code() == Code::FailedPrecondition => {
                 Err(DialFailure::Final(status.into()))

@@ -18,7 +18,7 @@ use futures_util::{Stream, StreamExt as _, stream};
 use parking_lot::Mutex;
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::Status;
 
 use super::wire::to_wire;
@@ -46,8 +46,8 @@ const ENTRY_OVERHEAD: usize = 64;
 pub(super) struct LaneSender {
     messages: mpsc::Sender<Queued>,
     counts: Arc<Counts>,
-    /// The last entry of the latest append.
-    last_index: AtomicU64,
+    /// Signals that [`Counts::unacknowledged_index`] has become 0.
+    acknowledged: Notify,
 }
 
 pub(super) struct LaneReceiver {
@@ -60,6 +60,8 @@ struct Counts {
     bytes: AtomicUsize,
     /// How often raft has gone back.
     rewinds: AtomicU64,
+    /// The last entry of the latest append, or 0 if the peer has acknowledged it or is lost.
+    unacknowledged_index: AtomicU64,
 }
 
 struct Queued {
@@ -74,7 +76,7 @@ pub(super) fn lane() -> (LaneSender, LaneReceiver) {
     let sender = LaneSender {
         messages: sender,
         counts: counts.clone(),
-        last_index: AtomicU64::new(0),
+        acknowledged: Notify::new(),
     };
     let receiver = LaneReceiver {
         messages: receiver,
@@ -130,8 +132,26 @@ impl LaneSender {
         }
 
         let last_index = message.index + message.entries.len() as u64;
-        if message.index < self.last_index.swap(last_index, Ordering::Relaxed) {
+        let unacknowledged = &self.counts.unacknowledged_index;
+        if message.index < unacknowledged.swap(last_index, Ordering::Relaxed) {
             self.counts.rewinds.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that the peer has all entries up to `index`.
+    pub(super) fn acknowledge(&self, index: u64) {
+        let unacknowledged = &self.counts.unacknowledged_index;
+        let clear = |last_index| (last_index <= index).then_some(0);
+        let cleared = unacknowledged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, clear);
+        if cleared.is_ok() {
+            self.acknowledged.notify_one();
+        }
+    }
+
+    /// Resolves at a moment when no entry is on its way to the peer. Only one task may wait.
+    pub(super) async fn all_acknowledged(&self) {
+        while self.counts.unacknowledged_index.load(Ordering::Relaxed) != 0 {
+            self.acknowledged.notified().await;
         }
     }
 }
@@ -189,6 +209,7 @@ impl LaneReceiver {
 
     /// Drops all queued messages.
     pub(super) fn clear(&mut self) {
+        self.counts.unacknowledged_index.store(0, Ordering::Relaxed);
         while let Ok(queued) = self.messages.try_recv() {
             let weight = weight(&queued.message);
             self.counts.bytes.fetch_sub(weight, Ordering::Relaxed);

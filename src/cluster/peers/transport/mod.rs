@@ -1,9 +1,10 @@
 //! Messages and calls between members.
 //!
 //! This module owns the connections to the peers and the service that the peers call. Each peer has
-//! two message queues, called *lanes*. While a connection lasts, the messages of a lane arrive in
-//! order, though some may be lost. No message arrives twice, from another cluster or at the wrong
-//! member. Sending never blocks: queues are bounded, and raft is told when messages are dropped.
+//! two message queues, called *lanes*, and each lane has its own connection. While that lasts, the
+//! lane's messages arrive in order, though some may be lost. No message arrives twice, from another
+//! cluster or at the wrong member. Sending never blocks: queues are bounded, and raft is told when
+//! messages are dropped.
 //!
 //! A member speaks gRPC to peers that run stele, and etcd's HTTP protocol to peers that run etcd.
 //! Each new connection detects whether the peer runs stele or etcd. Where HTTP/2 does not pass, a
@@ -17,7 +18,6 @@
 //! | `disconnect` | why a connection failed |
 //! | `reverse` | sending over the calls that the peer has opened |
 //! | `lane` | outgoing queues and framing |
-//! | `batching` | keeping the fast lane fast on a full link |
 //! | `delivery` | checking received messages |
 //! | `service` | the gRPC service of the peer port |
 //! | `handshake` | cluster, member and version checks |
@@ -28,7 +28,6 @@
 //! Two jobs are done outside this module. `api::rpc` answers the requests that a peer's
 //! `calls` sends, and `transfer` moves the data of snapshots.
 
-mod batching;
 mod calls;
 mod clock_drift;
 mod delivery;
@@ -59,7 +58,7 @@ use tracing::{debug, warn};
 use crate::cluster::consensus::PeerInbox;
 use crate::cluster::consensus::{Peer, Transport};
 use crate::limits::tasks;
-use crate::net::dial::{self, Dialer};
+use crate::net::dial::{DialSettings, Dialer};
 use crate::net::tls::ClientTls;
 use crate::net::{Url, listener};
 use crate::state::machine::HistoryId;
@@ -108,6 +107,8 @@ pub(crate) struct PeerTransport {
 struct LocalMember {
     settings: TransportSettings,
     dialer: Dialer,
+    /// For appends and snapshots. Its pings may take longer.
+    bulk_dialer: Dialer,
     releases: etcd::PeerReleases,
     inbox: PeerInbox,
     runtime: Handle,
@@ -141,18 +142,28 @@ impl PeerTransport {
         snapshots: Box<dyn SnapshotOutbox>,
         runtime: Handle,
     ) -> PeerTransport {
-        let dialer = Dialer::new(dial::DialSettings {
+        // The dialing end gives up half an election timeout before the listening one. So its pings
+        // also come sooner, and the listener needs none.
+        let silence_limit =
+            listener::peer_silence_limit(settings.election_timeout) - settings.election_timeout / 2;
+        let ping_interval = silence_limit / listener::PINGS_PER_SILENCE_LIMIT;
+        let dial_settings = DialSettings {
             tls: settings.tls.clone(),
             local_address: settings.local_address,
             // As in etcd. With TLS, a connection takes up to three round trips.
             connect_limit: settings.election_timeout + Duration::from_secs(1),
-            ping_interval: settings.election_timeout / 2,
-            // Use the listener's ping timeout, so that both ends of a connection wait equally long.
-            ping_timeout: listener::PortSettings::for_peers(settings.election_timeout).ping_timeout,
-        });
+            ping_interval,
+            ping_timeout: silence_limit - ping_interval,
+        };
+        // On a slow link, a ping waits for seconds behind the data that is already in the socket.
+        let bulk_dial_settings = DialSettings {
+            ping_timeout: silence_limit,
+            ..dial_settings.clone()
+        };
         let local = LocalMember {
             settings,
-            dialer,
+            dialer: Dialer::new(dial_settings),
+            bulk_dialer: Dialer::new(bulk_dial_settings),
             releases: etcd::PeerReleases::default(),
             inbox,
             runtime,

@@ -36,7 +36,7 @@ pub(super) struct Remote {
     pub(super) id: u64,
     inbox: PeerInbox,
     fast: LaneSender,
-    bulk: LaneSender,
+    pub(super) bulk: LaneSender,
     pub(super) urls: watch::Sender<Vec<Url>>,
     live: RwLock<Option<PeerRoute>>,
     pub(super) reverse_streams: watch::Sender<ReverseStreams>,
@@ -50,8 +50,8 @@ pub(super) struct Remote {
 
 /// A working route to the peer.
 struct PeerRoute {
-    /// Our own connection to the peer. `None` while we send over calls that the peer opened, which
-    /// can carry only raft's messages.
+    /// Our own connection to the peer, which calls share with the fast lane. `None` while we send
+    /// over calls that the peer opened, which can carry only raft's messages.
     link: Option<OwnLink>,
     /// The URL of `link`. After `member update`, it may no longer be one of the peer's URLs.
     url: Option<Url>,
@@ -246,7 +246,7 @@ impl Remote {
             Status::unavailable(format!("member {:x} has no valid peer URL", self.id));
         for url in in_use.into_iter().chain(others) {
             let headers = handshake::headers(local, self.id);
-            match local.dialer.dial(&url, headers).await {
+            match local.bulk_dialer.dial(&url, headers).await {
                 Ok((link, connection)) => {
                     // The task ends when the last clone of the link is dropped.
                     tasks::spawn(connection);

@@ -6,6 +6,10 @@
 //! go back over the calls that the peer has opened (`reverse`). In etcd's protocol,
 //! `etcd/session` handles the connection.
 //!
+//! **The bulk lane leaves a working route only when the peer has acknowledged all its entries.**
+//! Later appends would overtake those on the old route. The peer would reject them, and raft would
+//! send everything again.
+//!
 //! If neither side has a connection to the other, messages are dropped: they would go stale, and
 //! raft resends the important ones. Messages in flight on a broken connection are never resent, so
 //! none arrives twice.
@@ -16,13 +20,11 @@ use std::time::Instant;
 
 use futures_util::StreamExt as _;
 use prost::Message as _;
-use tonic::body::Body;
 use tonic::{Request, Status};
-use tower::ServiceExt as _;
 
-use super::batching::limit_unsent_chunks;
 use super::delivery::take_all;
 use super::dialing::{Dialing, PeerConnection, drive};
+use super::disconnect::Disconnect;
 use super::lane::{LaneKind, LaneReceiver, MAX_FRAME_BYTES, lane};
 use super::remote::{OwnLink, PeerLink, Remote};
 use super::{PeerGroup, handshake};
@@ -67,32 +69,63 @@ async fn keep_sending(
         dialing.established(&url, &connection);
         let began = Instant::now();
         let own = match &connection {
-            PeerConnection::Stele(link, _) => OwnLink::Stele(link.clone()),
+            PeerConnection::Stele { fast, .. } => OwnLink::Stele(fast.link.clone()),
             PeerConnection::Etcd(session) => OwnLink::Etcd(session.link()),
         };
         remote.set_live(Some((url.clone(), own.clone())));
-        let [fast, bulk] = lanes;
-        let sending = async {
-            match connection {
-                PeerConnection::Stele(link, mut connection) => tokio::select! {
-                    ended = drive(&mut connection) => ended,
-                    status = send_lane(&link, LaneKind::Fast, fast, group, remote) => status.into(),
-                    status = send_lane(&link, LaneKind::Bulk, bulk, group, remote) => status.into(),
-                },
-                PeerConnection::Etcd(session) => session.run(group, remote, fast, bulk).await,
-            }
+
+        let replacing = async {
+            let better = dialing.replacement(&url, &own).await;
+            remote.bulk.all_acknowledged().await;
+            better
         };
         let ended = tokio::select! {
-            ended = sending => ended,
+            ended = send_over(connection, lanes, group, remote) => ended,
             status = dialing.keep_pinging(&own) => status.into(),
             // The peer stays reachable, and its queued messages take the new connection.
-            better = dialing.replacement(&url, &own) => {
+            better = replacing => {
                 replacement = Some(better);
                 continue;
             }
         };
         remote.set_lost(lanes);
         dialing.ended(&url, ended, began.elapsed());
+    }
+}
+
+/// Sends messages over our own connection until it fails.
+async fn send_over(
+    connection: PeerConnection,
+    [fast_queue, bulk_queue]: &mut [LaneReceiver; 2],
+    group: &Weak<PeerGroup>,
+    remote: &Remote,
+) -> Disconnect {
+    let (mut fast, mut bulk) = match connection {
+        PeerConnection::Stele { fast, bulk } => (fast, bulk),
+        // This protocol stays on the peer's streams for as long as they are open.
+        PeerConnection::Etcd(session) => {
+            return session.run(group, remote, fast_queue, bulk_queue).await;
+        }
+    };
+    let sending_fast = send_lane(&fast.link, LaneKind::Fast, fast_queue, group, remote);
+    let sending_bulk = async {
+        // Only entries that went back over the peer's call can be unacknowledged now.
+        let old_way = remote.reverse_streams.borrow().of_lane(LaneKind::Bulk);
+        if let Some(way) = old_way {
+            tokio::select! {
+                biased;
+                () = remote.bulk.all_acknowledged() => {}
+                // The last messages on that call may not have arrived.
+                () = way.feed(bulk_queue, &remote.metrics.sent_bytes) => remote.report_dropped(),
+            }
+        }
+        send_lane(&bulk.link, LaneKind::Bulk, bulk_queue, group, remote).await
+    };
+    tokio::select! {
+        ended = drive(&mut fast.driver) => ended,
+        ended = drive(&mut bulk.driver) => ended,
+        status = sending_fast => status.into(),
+        status = sending_bulk => status.into(),
     }
 }
 
@@ -134,13 +167,7 @@ async fn send_lane(
     let mut request = Request::new(frames);
     handshake::set_lane(request.metadata_mut(), kind);
 
-    let link = link
-        .clone()
-        .map_request(|request: http::Request<Body>| match kind {
-            LaneKind::Fast => request.map(limit_unsent_chunks),
-            LaneKind::Bulk => request,
-        });
-    let mut client = PeerClient::new(link).max_decoding_message_size(MAX_FRAME_BYTES);
+    let mut client = PeerClient::new(link.clone()).max_decoding_message_size(MAX_FRAME_BYTES);
     match client.raft(request).await {
         Ok(answers) => take_all(group, remote.id, answers.into_inner()).await,
         Err(status) => status,

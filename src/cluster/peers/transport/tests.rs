@@ -272,14 +272,13 @@ async fn pair() -> (Endpoint, Endpoint) {
     (one, two)
 }
 
-/// Connects two new members, with the ids 1 and `id`, through a proxy. Then stalls the proxy.
-async fn stalled_pair(id: u64, election_timeout: Duration) -> (Endpoint, Endpoint, Proxy) {
+/// Connects two new members, with the ids 1 and `id`, through a proxy.
+async fn proxied_pair(id: u64, election_timeout: Duration) -> (Endpoint, Endpoint, Proxy) {
     let mut settings = settings(1);
     settings.election_timeout = election_timeout;
     let (mut one, other) = (Endpoint::start(settings, LOOPBACK, None), start(id));
     let proxy = Proxy::start(&other.url).await;
     one.connect(peer(id, &proxy.url)).await;
-    proxy.is_stalled.store(true, Ordering::Relaxed);
     (one, other, proxy)
 }
 
@@ -657,7 +656,8 @@ async fn a_peer_that_does_not_read_costs_bounded_memory() {
     // The counter is global, so no other test may use member 9.
     let failures = crate::metrics::NETWORK_PEER_SENT_FAILURES_TOTAL.with_label_values(&["9"]);
     // The long election timeout keeps the connection open.
-    let (mut one, two, proxy) = stalled_pair(9, Duration::from_secs(600)).await;
+    let (mut one, two, proxy) = proxied_pair(9, Duration::from_secs(600)).await;
+    proxy.stall_after(0);
     for index in 0..200 {
         one.send(append(1, 9, index, 1 << 20));
         tokio::task::yield_now().await;
@@ -671,7 +671,7 @@ async fn a_peer_that_does_not_read_costs_bounded_memory() {
         .send(vec![message(MsgHeartbeat, 1, 9, 0); 1000]);
     assert_eq!(failures.get(), 200 - taken);
 
-    proxy.is_stalled.store(false, Ordering::Relaxed);
+    proxy.resume();
     for _ in 0..taken + 1000 {
         two.receive().await;
     }
@@ -693,35 +693,80 @@ async fn a_heartbeat_overtakes_appends() {
 
 /// A leader sends a heartbeat for each round of reads, also to a follower whose link is full.
 #[tokio::test]
-async fn many_single_heartbeats_overtake_the_appends_on_a_full_link() {
-    let (mut one, two, proxy) = stalled_pair(2, Duration::from_secs(600)).await;
-    let appends = 50;
-    let heartbeats = 3000;
+async fn heartbeats_do_not_wait_for_a_socket_that_is_full_of_appends() {
+    let (mut one, two, proxy) = proxied_pair(2, Duration::from_secs(600)).await;
+    proxy.stall_after(1 << 20);
+    let (appends, heartbeats) = (20, 3000);
     for index in 0..appends {
-        one.send(append(1, 2, index, 1 << 20));
+        one.send(append(1, 2, index, 2 << 20));
     }
+    until("a full socket", || proxy.has_stalled()).await;
+
     for index in 0..heartbeats {
         one.send(message(MsgHeartbeat, 1, 2, index));
         tokio::task::yield_now().await;
     }
+    two.receive_in_order(0, heartbeats).await;
 
-    proxy.is_stalled.store(false, Ordering::Relaxed);
-    let mut appends_before = 0;
-    for index in 0..heartbeats {
-        let mut received = two.receive().await;
-        while received.msg_type == MsgAppend {
-            appends_before += 1;
-            received = two.receive().await;
-        }
-        assert_eq!(received.index, index);
-    }
-    // Only the appends in the sockets' buffers may come first.
-    assert!(appends_before < 3, "behind {appends_before} MB");
+    proxy.resume();
+    two.receive_in_order(appends, 0).await;
+}
+
+/// A follower returns on a thin link. It reaches the leader first, and its backlog is on its way when
+/// the leader's own dial succeeds.
+#[tokio::test]
+async fn appends_change_their_route_only_when_the_earlier_ones_are_acknowledged() {
+    let (mut leader, mut follower) = (start(1), start(2));
+    let (_socket, closed) = closed_port();
+    leader.transport.set_peers(&[peer(2, &closed)], &[]);
+    let thin_link = Proxy::start(&leader.url).await;
+    follower.connect(peer(1, &thin_link.url)).await;
+    until("a route", || leader.has_route(2)).await;
+    thin_link.stall_after(64 << 10);
+    leader.send(append(1, 2, 0, 1 << 20));
+    until("a full link", || thin_link.has_stalled()).await;
+
+    leader.connect(follower.peer()).await;
+    leader.send(append(1, 2, 1, 10));
+    leader.send(message(MsgHeartbeat, 1, 2, 0));
+    follower.receive_in_order(0, 1).await;
+    thin_link.resume();
+    follower.receive_in_order(2, 0).await;
+
+    follower.send(message(MsgAppendResponse, 2, 1, 2));
+    assert_eq!(leader.receive().await.msg_type, MsgAppendResponse);
+    let calls = &follower.transport.group.remote(1).unwrap().reverse_streams;
+    until("the leader's own calls", || calls.borrow().open().is_some()).await;
+    thin_link.stall_after(0);
+    leader.assert_reaches(&follower).await;
+}
+
+#[tokio::test]
+async fn a_new_url_is_used_only_when_the_appends_to_the_old_one_are_acknowledged() {
+    let (mut one, mut two, proxy) = proxied_pair(2, Duration::from_secs(600)).await;
+    proxy.stall_after(64 << 10);
+    one.send(append(1, 2, 0, 1 << 20));
+    until("a full link", || proxy.has_stalled()).await;
+    let (socket, url) = bind(LOOPBACK);
+    serve(&two.transport.peers(), socket, None, &two.shutdown);
+    one.transport.set_peers(&[peer(2, &url)], &[]);
+    // Lets the dial succeed.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+
+    one.send(append(1, 2, 1, 10));
+    proxy.resume();
+    two.receive_in_order(2, 0).await;
+
+    two.connected(1).await;
+    two.send(message(MsgAppendResponse, 2, 1, 2));
+    let remote = one.transport.group.remote(2).unwrap();
+    until("the new URL", || remote.url_in_use() == url.parse().ok()).await;
 }
 
 #[tokio::test]
 async fn a_silent_partition_fails_calls_and_is_reported_but_not_too_early() {
-    let (one, _two, proxy) = stalled_pair(2, Duration::from_millis(400)).await;
+    let (one, _two, proxy) = proxied_pair(2, Duration::from_millis(400)).await;
+    proxy.stall_after(0);
     let (began, peers) = (Instant::now(), one.transport.peers());
     // The connection breaks during the first call.
     for _ in 0..2 {
@@ -734,7 +779,7 @@ async fn a_silent_partition_fails_calls_and_is_reported_but_not_too_early() {
     // that long on a slow link.
     assert!(began.elapsed() > Duration::from_secs(2));
     one.told_unreachable(2).await;
-    proxy.is_stalled.store(false, Ordering::Relaxed);
+    proxy.resume();
     one.connected(2).await;
 }
 
@@ -818,10 +863,16 @@ async fn socket_files_are_dialed_too() {
     one.assert_reaches(&two).await;
 }
 
-/// A TCP proxy that can stall the traffic towards the server.
+/// A TCP proxy that can stall.
 struct Proxy {
     url: String,
-    is_stalled: Arc<AtomicBool>,
+    stall: Arc<Stall>,
+}
+
+struct Stall {
+    /// Each direction of each connection stalls once it has carried this much.
+    after_bytes: AtomicUsize,
+    has_begun: AtomicBool,
 }
 
 impl Proxy {
@@ -829,37 +880,52 @@ impl Proxy {
         let to: SocketAddr = to.strip_prefix("http://").unwrap().parse().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let is_stalled = Arc::new(AtomicBool::new(false));
-        let stalled = is_stalled.clone();
+        let stall = Arc::new(Stall {
+            after_bytes: AtomicUsize::new(usize::MAX),
+            has_begun: AtomicBool::new(false),
+        });
+        let shared = stall.clone();
         tokio::spawn(async move {
             while let Ok((from, _)) = listener.accept().await {
                 let to = TcpStream::connect(to).await.unwrap();
-                let (read_from, mut write_from) = from.into_split();
-                let (mut read_to, write_to) = to.into_split();
-                let stalled = stalled.clone();
-                tokio::spawn(pass_on(read_from, write_to, stalled));
-                tokio::spawn(async move {
-                    let _ = tokio::io::copy(&mut read_to, &mut write_from).await;
-                });
+                let (read_from, write_from) = from.into_split();
+                let (read_to, write_to) = to.into_split();
+                tokio::spawn(pass_on(read_from, write_to, shared.clone()));
+                tokio::spawn(pass_on(read_to, write_from, shared.clone()));
             }
         });
-        Proxy { url, is_stalled }
+        Proxy { url, stall }
+    }
+
+    fn stall_after(&self, bytes: usize) {
+        self.stall.after_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    fn has_stalled(&self) -> bool {
+        self.stall.has_begun.load(Ordering::Relaxed)
+    }
+
+    fn resume(&self) {
+        self.stall_after(usize::MAX);
     }
 }
 
 async fn pass_on(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
-    is_stalled: Arc<AtomicBool>,
+    stall: Arc<Stall>,
 ) {
     let mut buffer = vec![0; 64 << 10];
+    let mut carried_bytes = 0;
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
-        while is_stalled.load(Ordering::Relaxed) {
+        while carried_bytes >= stall.after_bytes.load(Ordering::Relaxed) {
+            stall.has_begun.store(true, Ordering::Relaxed);
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         if to.write_all(&buffer[..length]).await.is_err() {
             return;
         }
+        carried_bytes += length;
     }
 }
 
