@@ -1,20 +1,28 @@
 //! Writes a response as `etcdctl -w json` does.
 
+use std::slice;
+
 use prost::Name;
 
 use crate::api::web::gateway::writer::{self, Style};
 use crate::proto::POOL;
 
-pub(super) fn append_go_json<M: Name>(message: &M, text: &mut Vec<u8>) {
+/// Appends the messages, with commas between them.
+pub(super) fn append_go_json<M: Name>(messages: &[M], text: &mut Vec<u8>) {
     let descriptor = POOL.get_message_by_name(&M::full_name());
     let descriptor = descriptor.expect("the pool has all messages");
-    let written = writer::write(&descriptor, &message.encode_to_vec(), Style::Etcdctl, text);
-    written.expect("a message fits its descriptor");
+    for (position, message) in messages.iter().enumerate() {
+        if position > 0 {
+            text.push(b',');
+        }
+        let written = writer::write(&descriptor, &message.encode_to_vec(), Style::Etcdctl, text);
+        written.expect("a message fits its descriptor");
+    }
 }
 
 pub(super) fn go_json(message: &impl Name) -> String {
     let mut text = Vec::new();
-    append_go_json(message, &mut text);
+    append_go_json(slice::from_ref(message), &mut text);
     String::from_utf8(text).expect("JSON is UTF-8")
 }
 

@@ -12,6 +12,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Buf as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+use serde::Serialize;
 
 use crate::logging::escape_controls;
 
@@ -90,11 +91,10 @@ fn write_value(
     let invalid = || BoxError::from(format!("the value of {} is invalid", field.full_name()));
     let mut content = || message.split_off(..number as usize).ok_or_else(invalid);
     let is_gateway = style == Style::Gateway;
-    let quote = if is_gateway { "\"" } else { "" };
     match field.kind() {
         kind if kind.wire_type() != wire_type => return Err(invalid()),
-        Kind::Int64 => write!(text, "{quote}{}{quote}", number.cast_signed())?,
-        Kind::Uint64 => write!(text, "{quote}{number}{quote}")?,
+        Kind::Int64 => append_long(text, number.cast_signed(), style)?,
+        Kind::Uint64 => append_long(text, number, style)?,
         // Truncated to 32 bits, as in every decoder.
         Kind::Int32 => write!(text, "{}", number as i32)?,
         Kind::Uint32 => write!(text, "{}", number as u32)?,
@@ -114,6 +114,17 @@ fn write_value(
         }
         _ => return Err(invalid()),
     }
+    Ok(())
+}
+
+/// Appends a number of 64 bits. serde_json formats it several times as fast as `write!`.
+fn append_long(text: &mut Vec<u8>, number: impl Serialize, style: Style) -> serde_json::Result<()> {
+    if style == Style::Etcdctl {
+        return serde_json::to_writer(text, &number);
+    }
+    text.push(b'"');
+    serde_json::to_writer(&mut *text, &number)?;
+    text.push(b'"');
     Ok(())
 }
 

@@ -5,6 +5,7 @@
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _};
+use std::slice;
 
 use clap::Args;
 use prost::Name;
@@ -13,6 +14,7 @@ use crate::cli::client::go_json::append_go_json;
 use crate::cli::failure::Failure;
 use crate::cli::print::{printable, printable_value};
 use crate::cli::write_stdout;
+use crate::proto::client::etcdserverpb::WatchResponse;
 use crate::proto::client::mvccpb::KeyValue;
 
 #[derive(Debug, Args)]
@@ -46,8 +48,17 @@ impl Printout {
     }
 
     pub(super) fn json(&mut self, response: &impl Name) {
-        append_go_json(response, &mut self.bytes);
+        append_go_json(slice::from_ref(response), &mut self.bytes);
         self.bytes.push(b'\n');
+    }
+
+    /// etcdctl prints its client's own type for these responses, and not the message.
+    pub(super) fn watch_json(&mut self, response: &WatchResponse) {
+        self.bytes.extend(br#"{"Header":"#);
+        append_go_json(&[response.header.unwrap_or_default()], &mut self.bytes);
+        self.bytes.extend(br#","Events":["#);
+        append_go_json(&response.events, &mut self.bytes);
+        self.line(r#"],"CompactRevision":0,"Canceled":false,"Created":false,"CancelReason":""}"#);
     }
 
     pub(super) fn pairs<'a>(&mut self, pairs: impl IntoIterator<Item = &'a KeyValue>) {

@@ -9,7 +9,6 @@ use tonic::Streaming;
 
 use super::RangeOptions;
 use super::output::{OutputOptions, Printout};
-use crate::cli::client::go_json::go_json;
 use crate::cli::client::{CallError, ClientOptions, Link, requiring_leader};
 use crate::cli::failure::{EXIT_INTERRUPTED, Failure};
 use crate::cli::print::printable;
@@ -73,12 +72,7 @@ impl WatchOptions {
     fn format(&self, response: &WatchResponse, is_json: bool) -> Printout {
         let mut output = self.output.begin();
         if is_json && !response.events.is_empty() {
-            let header = go_json(&response.header.unwrap_or_default());
-            let events = Vec::from_iter(response.events.iter().map(go_json)).join(",");
-            let rest = r#""CompactRevision":0,"Canceled":false,"Created":false,"CancelReason":"""#;
-            output.line(format!(
-                r#"{{"Header":{header},"Events":[{events}],{rest}}}"#
-            ));
+            output.watch_json(response);
             return output;
         }
         for event in &response.events {
