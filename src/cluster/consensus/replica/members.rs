@@ -40,7 +40,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// Whether there is no other member.
     pub(crate) fn is_alone(&self) -> bool {
-        self.is_sole_voter() && self.node.raft.prs().iter().count() == 1
+        self.node.raft.prs().iter().len() == 1 && self.is_sole_voter()
     }
 
     /// Whether there is no other voter. There may be learners.

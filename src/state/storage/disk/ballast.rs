@@ -3,7 +3,7 @@
 //! The ballast is a folder of *pieces*. A piece is a file of length 0 with 1 MiB allocated to it, so
 //! nothing is ever written to it, and a backup has nothing to copy. All calls block.
 
-use std::collections::HashSet;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use parking_lot::Mutex;
+use rustc_hash::FxHashSet;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::{Errno, retry_on_intr};
 
@@ -27,8 +28,9 @@ const GROWING_THREADS: usize = 8;
 #[derive(Debug)]
 pub(super) struct Ballast {
     folder: PathBuf,
-    /// Never locked while a piece is created, so the raft log does not wait for a refill.
-    pieces: Mutex<Vec<PathBuf>>,
+    /// The files' names. Never locked while a piece is created, so the raft log does not wait for a
+    /// refill.
+    pieces: Mutex<Vec<OsString>>,
 }
 
 impl Ballast {
@@ -46,7 +48,7 @@ impl Ballast {
     /// Forgets the pieces that another program has deleted, and returns how many they were. No piece
     /// may be added meanwhile.
     pub(super) fn forget_deleted(&self) -> io::Result<usize> {
-        let found: HashSet<PathBuf> = pieces_in(&self.folder)?.into_iter().collect();
+        let found = FxHashSet::from_iter(pieces_in(&self.folder)?);
         let mut pieces = self.pieces.lock();
         let expected = pieces.len();
         pieces.retain(|piece| found.contains(piece));
@@ -56,7 +58,7 @@ impl Ballast {
     /// Adds a piece. Fails with `Unsupported` if the file system cannot allocate ahead.
     pub(super) fn grow(&self) -> io::Result<()> {
         self.create_folder()?;
-        self.add_piece(self.unused_paths(1).remove(0))
+        self.add_piece(self.unused_names(1).remove(0))
     }
 
     /// Adds the pieces that are missing from `target_bytes`, as far as that works. The caller must add
@@ -67,14 +69,14 @@ impl Ballast {
             return;
         }
 
-        let paths = self.unused_paths(missing);
+        let names = self.unused_names(missing);
         let share = missing.div_ceil(threads::optional(GROWING_THREADS));
         thread::scope(|scope| {
-            for paths in paths.chunks(share) {
+            for names in names.chunks(share) {
                 let add = || {
-                    paths
+                    names
                         .iter()
-                        .try_for_each(|path| self.add_piece(path.clone()))
+                        .try_for_each(|name| self.add_piece(name.clone()))
                 };
                 if thread::Builder::new().spawn_scoped(scope, add).is_err() {
                     break;
@@ -90,7 +92,8 @@ impl Ballast {
         Ok(())
     }
 
-    fn add_piece(&self, path: PathBuf) -> io::Result<()> {
+    fn add_piece(&self, name: OsString) -> io::Result<()> {
+        let path = self.folder.join(&name);
         let mut options = File::options();
         options.create(true).truncate(false).write(true).mode(0o600);
         let file = options.open(&path)?;
@@ -100,7 +103,7 @@ impl Ballast {
             allocated = Err(ErrorKind::Unsupported.into());
         }
         match allocated {
-            Ok(()) => self.pieces.lock().push(path),
+            Ok(()) => self.pieces.lock().push(name),
             Err(_) => fs::remove_file(path)?,
         }
         allocated
@@ -109,9 +112,11 @@ impl Ballast {
     /// Deletes a piece. Returns false if there is none.
     pub(super) fn shrink(&self) -> io::Result<bool> {
         loop {
-            let Some(piece) = self.pieces.lock().pop() else {
+            let Some(name) = self.pieces.lock().pop() else {
                 return Ok(false);
             };
+            let piece = self.folder.join(name);
+
             // A backup's hard link would keep the space. Deleting usually frees it too, so that is
             // tried even if this fails.
             let opened = File::options().write(true).open(&piece);
@@ -126,11 +131,11 @@ impl Ballast {
         }
     }
 
-    fn unused_paths(&self, count: usize) -> Vec<PathBuf> {
+    fn unused_names(&self, count: usize) -> Vec<OsString> {
         let pieces = self.pieces.lock();
         let numbers = (0..pieces.len() + count).rev();
-        let paths = numbers.map(|number| self.folder.join(number.to_string()));
-        let unused = paths.filter(|path| !pieces.contains(path));
+        let names = numbers.map(|number| OsString::from(number.to_string()));
+        let unused = names.filter(|name| !pieces.contains(name));
         unused.take(count).collect()
     }
 }
@@ -144,12 +149,12 @@ pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
 }
 
 /// The pieces of a copied directory have no space, and are left out.
-fn pieces_in(folder: &Path) -> io::Result<Vec<PathBuf>> {
+fn pieces_in(folder: &Path) -> io::Result<Vec<OsString>> {
     let mut found = Vec::new();
     for entry in unless_missing(fs::read_dir(folder))?.into_iter().flatten() {
         let entry = entry?;
         if unless_missing(entry.metadata())?.is_some_and(|piece| has_space(&piece)) {
-            found.push(entry.path());
+            found.push(entry.file_name());
         }
     }
     Ok(found)
@@ -202,7 +207,7 @@ mod tests {
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 20);
 
         let next_piece = ballast.pieces.lock().last().cloned().unwrap();
-        fs::remove_file(next_piece).unwrap();
+        fs::remove_file(folder.join(next_piece)).unwrap();
         assert!(ballast.shrink().unwrap());
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 18);
     }
