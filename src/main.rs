@@ -13,9 +13,13 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 ///
 /// It would also keep freed pages for ten seconds, which can double the memory of a small member. Under
 /// load, the pages of memtables and batches are needed again within a second.
+///
+/// A thread would empty part of its cache after every 64 KiB that it allocates, and then fill it again.
+/// That is a twentieth of the instructions of an unbatched write.
 #[allow(unsafe_code, reason = "jemalloc looks for this symbol")]
 #[unsafe(export_name = "malloc_conf")]
-static ALLOCATOR_OPTIONS: &[u8; 30] = b"narenas:8,dirty_decay_ms:1000\0";
+static ALLOCATOR_OPTIONS: &[u8; 59] =
+    b"narenas:8,dirty_decay_ms:1000,tcache_gc_incr_bytes:1048576\0";
 
 /// Explains an old CPU before an illegal instruction kills the process. The loader calls this
 /// before RocksDB's constructors, which run before `main`.
