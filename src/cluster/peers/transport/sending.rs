@@ -18,9 +18,15 @@ use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use futures_util::StreamExt as _;
+use bytes::{BufMut as _, Bytes};
+use futures_util::{StreamExt as _, stream};
+use http_body::Frame;
+use http_body_util::StreamBody;
+use prometheus::IntCounter;
 use prost::Message as _;
+use tonic::body::Body;
 use tonic::{Request, Status};
+use tower::ServiceExt as _;
 
 use super::delivery::take_all;
 use super::dialing::{Dialing, PeerConnection, drive};
@@ -30,7 +36,11 @@ use super::remote::{OwnLink, PeerLink, Remote};
 use super::{PeerGroup, handshake};
 use crate::limits::tasks;
 use crate::net::Url;
+use crate::proto::peer::RaftFrame;
 use crate::proto::peer::peer_client::PeerClient;
+
+/// A flag for compression, and the length.
+const GRPC_PREFIX_BYTES: usize = 5;
 
 /// Starts the task, which runs until the peer is closed. The task holds only a weak reference to
 /// `group`.
@@ -163,13 +173,30 @@ async fn send_lane(
     // The request's body reads the lane itself, so a message does not wake this task.
     let (_loan, frames) = queue.lend();
     let sent_bytes = remote.metrics.sent_bytes.clone();
-    let frames = frames.inspect(move |frame| sent_bytes.inc_by(frame.encoded_len() as u64));
-    let mut request = Request::new(frames);
-    handshake::set_lane(request.metadata_mut(), kind);
+    let chunks = frames.map(move |frame| Ok::<_, Infallible>(encode(&frame, &sent_bytes)));
+    let mut body = Some(Body::new(StreamBody::new(chunks)));
 
-    let mut client = PeerClient::new(link.clone()).max_decoding_message_size(MAX_FRAME_BYTES);
+    // tonic makes the call, but its encoder takes twice the instructions for a small message.
+    let link = link.clone().map_request(|call: http::Request<Body>| {
+        call.map(|_empty| body.take().expect("this client makes one call"))
+    });
+    let mut request = Request::new(stream::empty());
+    handshake::set_lane(request.metadata_mut(), kind);
+    let mut client = PeerClient::new(link).max_decoding_message_size(MAX_FRAME_BYTES);
     match client.raft(request).await {
         Ok(answers) => take_all(group, remote.id, answers.into_inner()).await,
         Err(status) => status,
     }
+}
+
+/// Encodes an uncompressed gRPC message.
+fn encode(frame: &RaftFrame, sent_bytes: &IntCounter) -> Frame<Bytes> {
+    let length = frame.encoded_len();
+    sent_bytes.inc_by(length as u64);
+
+    let mut chunk = Vec::with_capacity(GRPC_PREFIX_BYTES + length);
+    chunk.put_u8(0);
+    chunk.put_u32(u32::try_from(length).expect("a frame has a few megabytes at most"));
+    frame.encode_raw(&mut chunk);
+    Frame::data(chunk.into())
 }
