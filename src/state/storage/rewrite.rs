@@ -199,9 +199,7 @@ impl Rewrite<'_> {
     /// garbage or are too many.
     fn values(&self) -> Result<(), RewriteError> {
         self.tables(Column::Values)?;
-        let outcome = self.blob_files();
-        self.generation.set_blob_gc_age_cutoff(0.0)?;
-        outcome
+        self.blob_files()
     }
 
     fn blob_files(&self) -> Result<(), RewriteError> {
@@ -239,7 +237,7 @@ impl Rewrite<'_> {
 
     /// Moves the live values of the blob files up to this number.
     fn empty_blob_files(&self, last_number: u64) -> Result<(), RewriteError> {
-        self.until_rewritten(Column::Values, None, |from| {
+        let outcome = self.until_rewritten(Column::Values, None, |from| {
             // The cutoff is a share of the files that exist now. RocksDB rounds their number down.
             let files = self.generation.blob_files()?;
             let chosen = files.partition_point(|file| file.number <= last_number);
@@ -247,7 +245,9 @@ impl Rewrite<'_> {
             self.generation.set_blob_gc_age_cutoff(part.min(1.0))?;
 
             self.compact(Column::Values, from, None)
-        })
+        });
+        self.generation.set_blob_gc_age_cutoff(0.0)?;
+        outcome
     }
 
     fn slice(&self, column: Column, from: &[u8], to: &[u8]) -> Result<(), RewriteError> {

@@ -197,3 +197,28 @@ fn an_earlier_reader_keeps_its_values_and_their_file() {
     let found = snapshot.get(Column::Values, &[0, 9]).unwrap();
     assert_eq!(*found.unwrap(), value([0, 9]));
 }
+
+/// RocksDB writes and parses a new file for each change of an option, which takes about 10 ms.
+#[test]
+fn a_rewrite_changes_the_cutoff_only_while_it_empties_blob_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let newest_options = || {
+        let entries = std::fs::read_dir(engine.generation().db.path()).unwrap();
+        let paths = entries.map(|entry| entry.unwrap().path());
+        let options = paths.filter(|path| path.to_string_lossy().contains("/OPTIONS-"));
+        options.max().unwrap()
+    };
+    fill(&engine, &[5, 5]);
+
+    engine.rewrite(RewriteScope::All, u64::MAX).unwrap();
+    assert_eq!(engine.generation().blobs().garbage_bytes, 0);
+    let after_first = newest_options();
+    let text = std::fs::read_to_string(&after_first).unwrap();
+    let (_, of_values) = text.split_once("[CFOptions \"values\"]").unwrap();
+    let (_, cutoff) = of_values.split_once("collection_age_cutoff=").unwrap();
+    assert!(cutoff.starts_with("0.000000"), "{cutoff}");
+
+    engine.rewrite(RewriteScope::All, u64::MAX).unwrap();
+    assert_eq!(newest_options(), after_first);
+}
