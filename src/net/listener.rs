@@ -26,16 +26,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// either raft messages or a client request that is forwarded to the leader.
 const PEER_STREAMS: u32 = 4096;
 
-/// etcd's default `--raft-read-timeout`.
-const PEER_READ_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A silent peer is pinged after a third of the time that it may be silent, as in etcd.
-pub(crate) const PINGS_PER_SILENCE_LIMIT: u32 = 3;
-
-/// The peer port closes a connection on which nothing has arrived for this long.
-pub(crate) fn peer_silence_limit(election_timeout: Duration) -> Duration {
-    election_timeout + election_timeout.max(PEER_READ_TIMEOUT)
-}
+/// The minimum ping timeout for peers, equal to etcd's default `--raft-read-timeout`. On a slow
+/// link, a ping can wait for seconds behind entries that are already queued in the socket.
+const MIN_PEER_PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortSettings {
@@ -53,13 +46,11 @@ pub struct PortSettings {
 impl PortSettings {
     /// The settings of the peer port, where pings are not limited.
     pub fn for_peers(election_timeout: Duration) -> PortSettings {
-        let silence_limit = peer_silence_limit(election_timeout);
-        let ping_interval = silence_limit / PINGS_PER_SILENCE_LIMIT;
         PortSettings {
             from: PEER,
             max_concurrent_streams: PEER_STREAMS,
-            ping_interval: Some(ping_interval),
-            ping_timeout: silence_limit - ping_interval,
+            ping_interval: Some(election_timeout),
+            ping_timeout: election_timeout.max(MIN_PEER_PING_TIMEOUT),
             min_ping_interval: Duration::ZERO,
         }
     }

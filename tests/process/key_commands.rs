@@ -179,9 +179,13 @@ async fn the_history_shows_the_revision_of_a_mistake() {
     let compacted = format!("{head}The history before revision 100 is compacted.\n");
     let canceled = "Error: watch was canceled (etcdserver: mvcc: required revision has been \
         compacted; the oldest is 100)\n";
+    let as_json = "stele watch a --rev 2 -w json 2>/dev/null | cut -d '}' -f 2";
+    let fields =
+        r#","Events":null,"CompactRevision":100,"Canceled":true,"Created":false,"CancelReason":"""#;
     let steps = [
         ("stele history a/", 0, &*compacted),
         ("stele watch a --rev 2", 5, canceled),
+        (as_json, 0, &format!("{fields}\n")),
     ];
     check(&server, &steps);
 }

@@ -56,9 +56,20 @@ impl Printout {
     pub(super) fn watch_json(&mut self, response: &WatchResponse) {
         self.bytes.extend(br#"{"Header":"#);
         append_go_json(&[response.header.unwrap_or_default()], &mut self.bytes);
-        self.bytes.extend(br#","Events":["#);
-        append_go_json(&response.events, &mut self.bytes);
-        self.line(r#"],"CompactRevision":0,"Canceled":false,"Created":false,"CancelReason":""}"#);
+        self.bytes.extend(br#","Events":"#);
+        if response.events.is_empty() {
+            self.bytes.extend(b"null");
+        } else {
+            self.bytes.push(b'[');
+            append_go_json(&response.events, &mut self.bytes);
+            self.bytes.push(b']');
+        }
+
+        // etcd's client leaves out the reason of a cancellation.
+        self.line(format!(
+            r#","CompactRevision":{},"Canceled":{},"Created":false,"CancelReason":""}}"#,
+            response.compact_revision, response.canceled
+        ));
     }
 
     pub(super) fn pairs<'a>(&mut self, pairs: impl IntoIterator<Item = &'a KeyValue>) {

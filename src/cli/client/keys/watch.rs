@@ -51,11 +51,12 @@ impl WatchOptions {
             let mut responses = open(link, request, stream::pending()).await?;
             loop {
                 let response = next(&mut responses).await?;
+                let printed = self.format(&response, is_json).print();
                 if response.canceled {
-                    return Ok(Err(cancellation(&response)));
+                    return Ok(printed.and(Err(cancellation(&response))));
                 }
                 progress.record(&response);
-                match self.format(&response, is_json).print() {
+                match printed {
                     Ok(true) => {}
                     outcome => return Ok(outcome.map(|_| String::new())),
                 }
@@ -71,7 +72,7 @@ impl WatchOptions {
 
     fn format(&self, response: &WatchResponse, is_json: bool) -> Printout {
         let mut output = self.output.begin();
-        if is_json && !response.events.is_empty() {
+        if is_json && (response.canceled || !response.events.is_empty()) {
             output.watch_json(response);
             return output;
         }
