@@ -107,6 +107,29 @@ async fn a_silent_client_is_disconnected() {
     assert!(matches!(result, Err(ConnectionError::PingTimeout)));
 }
 
+/// The ping waits behind the response, as on a slow link.
+#[tokio::test]
+async fn a_client_that_reads_slowly_is_disconnected_only_when_it_stops() {
+    let pause = Duration::from_millis(10);
+    let limits = Limits {
+        ping_interval: Some(pause),
+        ping_timeout: Duration::from_secs(2),
+        ..Limits::default()
+    };
+    let (mut near, far) = duplex(1000);
+    near.write_all(&request("/long/10000000")).await.unwrap();
+    let service = TestService::default();
+    let server = tokio::spawn(h2::serve(far, &[], service, limits, pending()));
+
+    for _ in 0..300 {
+        near.read_exact(&mut [0; 100]).await.unwrap();
+        tokio::time::sleep(pause).await;
+    }
+    assert!(!server.is_finished());
+    let result = server.await.unwrap();
+    assert!(matches!(result, Err(ConnectionError::PingTimeout)));
+}
+
 #[tokio::test]
 async fn a_drain_has_a_time_limit() {
     let limits = Limits {

@@ -65,7 +65,8 @@ pub async fn serve<S: Service>(
         records: 0,
         max_records: limits.max_records,
         timer: Box::pin(tokio::time::sleep_until(now + IDLE_AFTER)),
-        last_read: now,
+        last_sign_of_life: now,
+        is_write_blocked: false,
         last_traffic: Some(now),
         ping_sent: None,
         stopped: None,
@@ -127,7 +128,8 @@ struct ConnectionTask<T, S: Service> {
     records: u64,
     max_records: u64,
     timer: Pin<Box<Sleep>>,
-    last_read: Instant,
+    last_sign_of_life: Instant,
+    is_write_blocked: bool,
     /// The time of the last read or write. `None` once the idle buffers are freed.
     last_traffic: Option<Instant>,
     ping_sent: Option<Instant>,
@@ -176,16 +178,22 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
             self.input.reserve(MIN_READ_BYTES);
             let len = ready!(pin!(self.socket.read_buf(&mut self.input)).poll(cx))?;
             self.is_input_closed = len == 0;
-            self.last_read = now;
             self.last_traffic = Some(now);
-            self.ping_sent = None;
+            self.record_sign_of_life(now);
         }
         Poll::Ready(Ok(()))
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<io::Result<()>> {
         while !self.session.output().is_empty() {
-            match ready!(Pin::new(&mut self.socket).poll_write(cx, self.session.output()))? {
+            let written = Pin::new(&mut self.socket).poll_write(cx, self.session.output());
+            // On a slow link, a ping waits for seconds behind the data that is already queued.
+            if self.is_write_blocked && written.is_ready() {
+                self.record_sign_of_life(now);
+            }
+            self.is_write_blocked = written.is_pending();
+
+            match ready!(written)? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 len => {
                     self.session.advance_output(len);
@@ -208,6 +216,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
         Poll::Ready(Ok(()))
     }
 
+    /// The client has sent data, or has taken some from a full socket.
+    fn record_sign_of_life(&mut self, now: Instant) {
+        self.last_sign_of_life = now;
+        self.ping_sent = None;
+    }
+
     /// The times at which the connection itself must act.
     fn timers(&self) -> [Option<(Instant, TimerKind)>; 4] {
         let limits = &self.session.limits;
@@ -215,7 +229,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
         let ping = match self.ping_sent {
             None => limits
                 .ping_interval
-                .and_then(|wait| after(Some(self.last_read), wait, TimerKind::Ping)),
+                .and_then(|wait| after(Some(self.last_sign_of_life), wait, TimerKind::Ping)),
             sent => after(sent, limits.ping_timeout, TimerKind::PingTimeout),
         };
         [
