@@ -107,7 +107,7 @@ pub(crate) struct PeerTransport {
 struct LocalMember {
     settings: TransportSettings,
     dialer: Dialer,
-    /// For appends and snapshots. Its pings may take longer.
+    /// For the bulk lane. It pings seldom, because the fast lane's connection detects a dead peer.
     bulk_dialer: Dialer,
     releases: etcd::PeerReleases,
     inbox: PeerInbox,
@@ -142,22 +142,17 @@ impl PeerTransport {
         snapshots: Box<dyn SnapshotOutbox>,
         runtime: Handle,
     ) -> PeerTransport {
-        // The dialing end gives up half an election timeout before the listening one. So its pings
-        // also come sooner, and the listener needs none.
-        let silence_limit =
-            listener::peer_silence_limit(settings.election_timeout) - settings.election_timeout / 2;
-        let ping_interval = silence_limit / listener::PINGS_PER_SILENCE_LIMIT;
         let dial_settings = DialSettings {
             tls: settings.tls.clone(),
             local_address: settings.local_address,
             // As in etcd. With TLS, a connection takes up to three round trips.
             connect_limit: settings.election_timeout + Duration::from_secs(1),
-            ping_interval,
-            ping_timeout: silence_limit - ping_interval,
+            ping_interval: settings.election_timeout / 2,
+            // Use the listener's ping timeout, so that both ends of a connection wait equally long.
+            ping_timeout: listener::PortSettings::for_peers(settings.election_timeout).ping_timeout,
         };
-        // On a slow link, a ping waits for seconds behind the data that is already in the socket.
         let bulk_dial_settings = DialSettings {
-            ping_timeout: silence_limit,
+            ping_interval: dial_settings.ping_timeout,
             ..dial_settings.clone()
         };
         let local = LocalMember {

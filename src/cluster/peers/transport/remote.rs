@@ -246,7 +246,7 @@ impl Remote {
             Status::unavailable(format!("member {:x} has no valid peer URL", self.id));
         for url in in_use.into_iter().chain(others) {
             let headers = handshake::headers(local, self.id);
-            match local.bulk_dialer.dial(&url, headers).await {
+            match local.dialer.dial(&url, headers).await {
                 Ok((link, connection)) => {
                     // The task ends when the last clone of the link is dropped.
                     tasks::spawn(connection);

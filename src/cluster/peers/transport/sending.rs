@@ -8,7 +8,7 @@
 //!
 //! **The bulk lane leaves a working route only when the peer has acknowledged all its entries.**
 //! Later appends would overtake those on the old route. The peer would reject them, and raft would
-//! send everything again.
+//! send everything again. Only the wait for a better connection of our own has a time limit.
 //!
 //! If neither side has a connection to the other, messages are dropped: they would go stale, and
 //! raft resends the important ones. Messages in flight on a broken connection are never resent, so
@@ -16,7 +16,7 @@
 
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{BufMut as _, Bytes};
 use futures_util::{StreamExt as _, stream};
@@ -24,6 +24,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use prometheus::IntCounter;
 use prost::Message as _;
+use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::{Request, Status};
 use tower::ServiceExt as _;
@@ -38,6 +39,10 @@ use crate::limits::tasks;
 use crate::net::Url;
 use crate::proto::peer::RaftFrame;
 use crate::proto::peer::peer_client::PeerClient;
+
+/// How long a better connection waits for the acknowledgements. They may never be complete under steady
+/// writes, or after a change of the leader, and an operator may want to retire the old URL.
+const MAX_REPLACEMENT_DELAY: Duration = Duration::from_secs(if cfg!(test) { 5 } else { 30 });
 
 /// A flag for compression, and the length.
 const GRPC_PREFIX_BYTES: usize = 5;
@@ -86,7 +91,8 @@ async fn keep_sending(
 
         let replacing = async {
             let better = dialing.replacement(&url, &own).await;
-            remote.bulk.all_acknowledged().await;
+            // After the timeout, raft sends the unacknowledged entries again.
+            let _ = timeout(MAX_REPLACEMENT_DELAY, remote.bulk.all_acknowledged()).await;
             better
         };
         let ended = tokio::select! {

@@ -763,6 +763,19 @@ async fn a_new_url_is_used_only_when_the_appends_to_the_old_one_are_acknowledged
     until("the new URL", || remote.url_in_use() == url.parse().ok()).await;
 }
 
+/// The acknowledgement has gone to a new leader.
+#[tokio::test]
+async fn a_new_url_is_used_even_if_an_append_is_never_acknowledged() {
+    let (mut one, two) = pair().await;
+    one.assert_reaches(&two).await;
+    let (socket, url) = bind(LOOPBACK);
+    serve(&two.transport.peers(), socket, None, &two.shutdown);
+
+    one.transport.set_peers(&[peer(2, &url)], &[]);
+    let remote = one.transport.group.remote(2).unwrap();
+    until("the new URL", || remote.url_in_use() == url.parse().ok()).await;
+}
+
 #[tokio::test]
 async fn a_silent_partition_fails_calls_and_is_reported_but_not_too_early() {
     let (one, _two, proxy) = proxied_pair(2, Duration::from_millis(400)).await;
