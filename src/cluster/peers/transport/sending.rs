@@ -34,6 +34,7 @@ use super::dialing::{Dialing, PeerConnection, drive};
 use super::disconnect::Disconnect;
 use super::lane::{LaneKind, LaneReceiver, MAX_FRAME_BYTES, lane};
 use super::remote::{OwnLink, PeerLink, Remote};
+use super::reverse::ReverseStream;
 use super::{PeerGroup, handshake};
 use crate::limits::tasks;
 use crate::net::Url;
@@ -74,12 +75,17 @@ async fn keep_sending(
 ) -> Infallible {
     let mut replacement = None;
     loop {
+        let mut old_way = None;
         let (url, connection) = match replacement.take() {
             Some(better) => better,
-            None => tokio::select! {
-                dialed = dialing.connect() => dialed,
-                never = send_back(remote, lanes) => match never {},
-            },
+            None => {
+                let dialed = tokio::select! {
+                    dialed = dialing.connect() => dialed,
+                    never = send_back(remote, lanes) => match never {},
+                };
+                old_way = remote.reverse_streams.borrow().of_lane(LaneKind::Bulk);
+                dialed
+            }
         };
         dialing.established(&url, &connection);
         let began = Instant::now();
@@ -96,7 +102,7 @@ async fn keep_sending(
             better
         };
         let ended = tokio::select! {
-            ended = send_over(connection, lanes, group, remote) => ended,
+            ended = send_over(connection, old_way, lanes, group, remote) => ended,
             status = dialing.keep_pinging(&own) => status.into(),
             // The peer stays reachable, and its queued messages take the new connection.
             better = replacing => {
@@ -109,9 +115,11 @@ async fn keep_sending(
     }
 }
 
-/// Sends messages over our own connection until it fails.
+/// Sends messages over our own connection until it fails. `old_way` is the peer's call on which
+/// appends may have gone back so far.
 async fn send_over(
     connection: PeerConnection,
+    old_way: Option<ReverseStream>,
     [fast_queue, bulk_queue]: &mut [LaneReceiver; 2],
     group: &Weak<PeerGroup>,
     remote: &Remote,
@@ -125,8 +133,6 @@ async fn send_over(
     };
     let sending_fast = send_lane(&fast.link, LaneKind::Fast, fast_queue, group, remote);
     let sending_bulk = async {
-        // Only entries that went back over the peer's call can be unacknowledged now.
-        let old_way = remote.reverse_streams.borrow().of_lane(LaneKind::Bulk);
         if let Some(way) = old_way {
             tokio::select! {
                 biased;

@@ -766,7 +766,10 @@ async fn a_new_url_is_used_only_when_the_appends_to_the_old_one_are_acknowledged
 /// The acknowledgement has gone to a new leader.
 #[tokio::test]
 async fn a_new_url_is_used_even_if_an_append_is_never_acknowledged() {
-    let (mut one, two) = pair().await;
+    let (mut one, mut two) = (start(1), start(2));
+    let way_back = Proxy::start(&one.url).await;
+    one.connect(two.peer()).await;
+    two.connect(peer(1, &way_back.url)).await;
     one.assert_reaches(&two).await;
     let (socket, url) = bind(LOOPBACK);
     serve(&two.transport.peers(), socket, None, &two.shutdown);
@@ -774,6 +777,10 @@ async fn a_new_url_is_used_even_if_an_append_is_never_acknowledged() {
     one.transport.set_peers(&[peer(2, &url)], &[]);
     let remote = one.transport.group.remote(2).unwrap();
     until("the new URL", || remote.url_in_use() == url.parse().ok()).await;
+
+    // The next append takes the new connection, and not the peer's.
+    way_back.stall_after(0);
+    one.assert_reaches(&two).await;
 }
 
 #[tokio::test]
