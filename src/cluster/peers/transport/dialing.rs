@@ -263,7 +263,7 @@ impl Dialing {
         let mut fast = LaneSocket { link, driver };
         self.check_handshake(&mut fast).await?;
 
-        let (link, driver) = self.local.bulk_dialer.dial(url, headers).await?;
+        let (link, driver) = self.local.dialer.dial(url, headers).await?;
         let bulk = LaneSocket { link, driver };
         Ok(PeerConnection::Stele { fast, bulk })
     }

@@ -58,7 +58,7 @@ use tracing::{debug, warn};
 use crate::cluster::consensus::PeerInbox;
 use crate::cluster::consensus::{Peer, Transport};
 use crate::limits::tasks;
-use crate::net::dial::{DialSettings, Dialer};
+use crate::net::dial::{self, Dialer};
 use crate::net::tls::ClientTls;
 use crate::net::{Url, listener};
 use crate::state::machine::HistoryId;
@@ -107,8 +107,6 @@ pub(crate) struct PeerTransport {
 struct LocalMember {
     settings: TransportSettings,
     dialer: Dialer,
-    /// For the bulk lane. It pings seldom, because the fast lane's connection detects a dead peer.
-    bulk_dialer: Dialer,
     releases: etcd::PeerReleases,
     inbox: PeerInbox,
     runtime: Handle,
@@ -142,7 +140,7 @@ impl PeerTransport {
         snapshots: Box<dyn SnapshotOutbox>,
         runtime: Handle,
     ) -> PeerTransport {
-        let dial_settings = DialSettings {
+        let dialer = Dialer::new(dial::DialSettings {
             tls: settings.tls.clone(),
             local_address: settings.local_address,
             // As in etcd. With TLS, a connection takes up to three round trips.
@@ -150,15 +148,10 @@ impl PeerTransport {
             ping_interval: settings.election_timeout / 2,
             // Use the listener's ping timeout, so that both ends of a connection wait equally long.
             ping_timeout: listener::PortSettings::for_peers(settings.election_timeout).ping_timeout,
-        };
-        let bulk_dial_settings = DialSettings {
-            ping_interval: dial_settings.ping_timeout,
-            ..dial_settings.clone()
-        };
+        });
         let local = LocalMember {
             settings,
-            dialer: Dialer::new(dial_settings),
-            bulk_dialer: Dialer::new(bulk_dial_settings),
+            dialer,
             releases: etcd::PeerReleases::default(),
             inbox,
             runtime,
