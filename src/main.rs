@@ -15,7 +15,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// load, the pages of memtables and batches are needed again within a second.
 ///
 /// A thread would empty part of its cache after every 64 KiB that it allocates, and then fill it again.
-/// That is a twentieth of the instructions of an unbatched write.
+/// Under callgrind, that is a twentieth of the instructions of an unbatched write.
 #[allow(unsafe_code, reason = "jemalloc looks for this symbol")]
 #[unsafe(export_name = "malloc_conf")]
 static ALLOCATOR_OPTIONS: &[u8; 59] =

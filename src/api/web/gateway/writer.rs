@@ -117,7 +117,7 @@ fn write_value(
     Ok(())
 }
 
-/// Appends a number of 64 bits. serde_json formats it several times as fast as `write!`.
+/// Appends a number of 64 bits, without the formatting machinery of `write!`.
 fn append_long(text: &mut Vec<u8>, number: impl Serialize, style: Style) -> serde_json::Result<()> {
     if style == Style::Etcdctl {
         return serde_json::to_writer(text, &number);

@@ -696,7 +696,8 @@ async fn a_heartbeat_overtakes_appends() {
 async fn heartbeats_do_not_wait_for_a_socket_that_is_full_of_appends() {
     let (mut one, two, proxy) = proxied_pair(2, Duration::from_secs(600)).await;
     proxy.stall_after(1 << 20);
-    let (appends, heartbeats) = (20, 3000);
+    let appends = 20;
+    let heartbeats = 3000;
     for index in 0..appends {
         one.send(append(1, 2, index, 2 << 20));
     }
@@ -716,7 +717,8 @@ async fn heartbeats_do_not_wait_for_a_socket_that_is_full_of_appends() {
 /// the leader's own dial succeeds.
 #[tokio::test]
 async fn appends_change_their_route_only_when_the_earlier_ones_are_acknowledged() {
-    let (mut leader, mut follower) = (start(1), start(2));
+    let mut leader = start(1);
+    let mut follower = start(2);
     let (_socket, closed) = closed_port();
     leader.transport.set_peers(&[peer(2, &closed)], &[]);
     let thin_link = Proxy::start(&leader.url).await;
@@ -766,7 +768,8 @@ async fn a_new_url_is_used_only_when_the_appends_to_the_old_one_are_acknowledged
 /// The acknowledgement has gone to a new leader.
 #[tokio::test]
 async fn a_new_url_is_used_even_if_an_append_is_never_acknowledged() {
-    let (mut one, mut two) = (start(1), start(2));
+    let mut one = start(1);
+    let mut two = start(2);
     let way_back = Proxy::start(&one.url).await;
     one.connect(two.peer()).await;
     two.connect(peer(1, &way_back.url)).await;

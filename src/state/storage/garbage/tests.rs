@@ -198,7 +198,7 @@ fn an_earlier_reader_keeps_its_values_and_their_file() {
     assert_eq!(*found.unwrap(), value([0, 9]));
 }
 
-/// RocksDB writes and parses a new file for each change of an option, which takes about 10 ms.
+/// RocksDB writes and parses a new file for each change of an option.
 #[test]
 fn a_rewrite_changes_the_cutoff_only_while_it_empties_blob_files() {
     let dir = tempfile::tempdir().unwrap();
