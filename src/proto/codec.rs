@@ -115,7 +115,7 @@ pub(crate) fn decode<M: Message + Name + Default>(encoded: Bytes) -> Result<M, D
     })
 }
 
-fn too_large(encoded_bytes: usize) -> Status {
+pub(crate) fn too_large(encoded_bytes: usize) -> Status {
     let text = format!("{TOO_LARGE} ({encoded_bytes} vs. {MAX_MESSAGE_BYTES})");
     Status::resource_exhausted(text)
 }

@@ -13,6 +13,7 @@ mod field_tree;
 pub(crate) mod fields;
 mod json_member;
 mod methods;
+pub(crate) mod prefix;
 mod wire_types;
 mod write_rate;
 

@@ -25,8 +25,7 @@ use crate::limits::warn_of_large_request;
 use crate::proto::codec::{self, DecodeFailure, MAX_MESSAGE_BYTES};
 use crate::proto::cost::is_quick_to_decode;
 use crate::proto::decoded_bytes;
-
-const PREFIX_BYTES: usize = 5;
+use crate::proto::prefix::{self, PREFIX_BYTES};
 
 /// gzip handles this much in less than a millisecond. Larger responses are sent
 /// uncompressed, which gRPC allows for each message.
@@ -66,8 +65,7 @@ impl MessageReader {
     ) -> Poll<Result<Option<RawMessage>>> {
         transport.keep(0);
         let (received, is_complete) = (transport.received().len(), transport.is_request_complete());
-        let Some(&[flag, ref length @ ..]) = transport.received().first_chunk::<PREFIX_BYTES>()
-        else {
+        let Some((flag, length)) = prefix::decode(transport.received()) else {
             if is_complete {
                 return Poll::Ready(Ok(None));
             }
@@ -76,7 +74,7 @@ impl MessageReader {
             }
             return Poll::Pending;
         };
-        let (length, limit) = (u32::from_be_bytes(*length) as usize, self.max_bytes);
+        let limit = self.max_bytes;
         if length > limit {
             warn_of_large_request(length, limit);
             let text = format!("grpc: received message larger than max ({length} vs. {limit})");
@@ -285,8 +283,7 @@ pub(in crate::api::rpc) fn prefix(len: usize) -> Result<[u8; PREFIX_BYTES]> {
     if len > MAX_MESSAGE_BYTES {
         return Err(status::too_large(len));
     }
-    let [a, b, c, d] = (len as u32).to_be_bytes();
-    Ok([0, a, b, c, d])
+    Ok(prefix::encode(false, len))
 }
 
 /// Compresses a message unless it is large. Both input and output include gRPC's prefix.
@@ -295,10 +292,10 @@ pub(super) fn compress_if_small(encoded: Vec<u8>) -> Vec<u8> {
     if plain.len() > QUICK_GZIP_BYTES {
         return encoded;
     }
-    let mut compressed = vec![1; PREFIX_BYTES];
+    let mut compressed = vec![0; PREFIX_BYTES];
     let len = GzEncoder::new(plain, Compression::fast()).read_to_end(&mut compressed);
-    let len = len.expect("a slice can be read") as u32;
-    compressed[1..PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
+    let len = len.expect("a slice can be read");
+    compressed[..PREFIX_BYTES].copy_from_slice(&prefix::encode(true, len));
     compressed
 }
 

@@ -12,9 +12,8 @@ use tonic::{Result, Status};
 use super::methods::GatewayMethod;
 use super::{json, writer};
 use crate::limits::tasks;
-
-/// gRPC's prefix of a message: a compression flag and the length.
-pub(super) const PREFIX_BYTES: usize = 5;
+use crate::proto::codec::{MAX_MESSAGE_BYTES, too_large};
+use crate::proto::prefix::{self, PREFIX_BYTES};
 
 /// Converting a message of at least this size can take more than a millisecond or two.
 const LONG_REQUEST_BYTES: usize = 64 << 10;
@@ -40,9 +39,11 @@ pub(super) async fn from_json(
         encoded.resize(PREFIX_BYTES, 0);
         let mistakes = json::read(&method.input, &text, &mut encoded)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        // The cast is safe, because requests are limited to far less than 4 GiB.
-        let len = (encoded.len() - PREFIX_BYTES) as u32;
-        encoded[1..PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
+        let (start, message) = encoded.split_at_mut(PREFIX_BYTES);
+        if message.len() > MAX_MESSAGE_BYTES {
+            return Err(too_large(message.len()));
+        }
+        start.copy_from_slice(&prefix::encode(false, message.len()));
         Ok((encoded.into(), mistakes))
     };
     run(is_long, read).await

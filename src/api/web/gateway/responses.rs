@@ -13,10 +13,11 @@ use http_body_util::BodyExt as _;
 use tonic::body::Body as GrpcBody;
 use tonic::{Code, Result, Status};
 
-use super::convert::{self, PREFIX_BYTES};
+use super::convert;
 use super::errors;
 use super::methods::GatewayMethod;
 use crate::net::response;
+use crate::proto::prefix::{self, PREFIX_BYTES};
 
 /// If a line is longer than this, its newline is sent as a separate chunk, as in etcd. This
 /// helps behind nginx, which holds back the end of a chunk that exceeds its buffer until
@@ -98,8 +99,8 @@ impl ResponseReader {
     async fn next(&mut self) -> Result<Option<Bytes>> {
         let mut yield_at = YIELD_BYTES;
         loop {
-            if let Some(&[_, a, b, c, d]) = self.buffer.first_chunk() {
-                let end = PREFIX_BYTES + u32::from_be_bytes([a, b, c, d]) as usize;
+            if let Some((_, len)) = prefix::decode(&self.buffer) {
+                let end = PREFIX_BYTES + len;
                 if end <= self.buffer.len() {
                     let framed = self.buffer.split_to(end).freeze();
                     return Ok(Some(framed.slice(PREFIX_BYTES..)));

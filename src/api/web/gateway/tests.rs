@@ -27,6 +27,7 @@ use crate::fuzz::fuzz;
 use crate::net::tests::{bind, send, spawn};
 use crate::proto::client::etcdserverpb::{RangeRequest, RangeResponse, WatchResponse};
 use crate::proto::client::mvccpb::KeyValue;
+use crate::proto::prefix::PREFIX_BYTES;
 
 const MAX_REQUEST_BYTES: usize = 1 << 20;
 
@@ -72,7 +73,7 @@ async fn fake_call(call: Request<GrpcBody>) -> Response<GrpcBody> {
 async fn fake_range(call: Request<GrpcBody>) -> Option<Response<GrpcBody>> {
     let (head, body) = call.into_parts();
     let message = body.collect().await.ok()?.to_bytes();
-    let RangeRequest { key, .. } = Message::decode(message.get(convert::PREFIX_BYTES..)?).ok()?;
+    let RangeRequest { key, .. } = Message::decode(message.get(PREFIX_BYTES..)?).ok()?;
     let status = match &key[..] {
         b"" => return None,
         b"late" => Status::unavailable("too late"),

@@ -18,7 +18,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use bytes::{BufMut as _, Bytes};
+use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -40,13 +40,11 @@ use crate::limits::tasks;
 use crate::net::Url;
 use crate::proto::peer::RaftFrame;
 use crate::proto::peer::peer_client::PeerClient;
+use crate::proto::prefix::{self, PREFIX_BYTES};
 
 /// How long a better connection waits for the acknowledgements. They may never be complete under steady
 /// writes, or after a change of the leader, and an operator may want to retire the old URL.
 const MAX_REPLACEMENT_DELAY: Duration = Duration::from_secs(if cfg!(test) { 5 } else { 30 });
-
-/// A flag for compression, and the length.
-const GRPC_PREFIX_BYTES: usize = 5;
 
 /// Starts the task, which runs until the peer is closed. The task holds only a weak reference to
 /// `group`.
@@ -206,9 +204,8 @@ fn encode(frame: &RaftFrame, sent_bytes: &IntCounter) -> Frame<Bytes> {
     let length = frame.encoded_len();
     sent_bytes.inc_by(length as u64);
 
-    let mut chunk = Vec::with_capacity(GRPC_PREFIX_BYTES + length);
-    chunk.put_u8(0);
-    chunk.put_u32(u32::try_from(length).expect("a frame has a few megabytes at most"));
+    let mut chunk = Vec::with_capacity(PREFIX_BYTES + length);
+    chunk.extend_from_slice(&prefix::encode(false, length));
     frame.encode_raw(&mut chunk);
     Frame::data(chunk.into())
 }

@@ -806,6 +806,23 @@ async fn a_silent_partition_fails_calls_and_is_reported_but_not_too_early() {
     one.connected(2).await;
 }
 
+/// A firewall forgets only the connection of the appends. Heartbeats still arrive, so the follower
+/// looks healthy, but it gets no entries.
+#[tokio::test]
+async fn a_silent_loss_of_only_the_appends_connection_is_reported_and_repaired() {
+    let (mut one, two, proxy) = proxied_pair(2, Duration::from_millis(400)).await;
+    proxy.stall_after(1 << 20);
+    one.send(append(1, 2, 0, 2 << 20));
+    until("a lost connection", || proxy.has_stalled()).await;
+    one.send(message(MsgHeartbeat, 1, 2, 0));
+    two.receive_in_order(0, 1).await;
+
+    one.told_unreachable(2).await;
+    one.connected(2).await;
+    one.send(append(1, 2, 1, 100));
+    assert_eq!(two.receive().await.index, 1);
+}
+
 #[tokio::test]
 async fn a_peer_is_dialed_again_only_if_the_url_in_use_is_removed() {
     let (mut one, two) = pair().await;
