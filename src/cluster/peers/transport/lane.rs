@@ -192,7 +192,8 @@ impl LaneReceiver {
         self.next_messages().await.map(into_frames)
     }
 
-    /// Lets another task read the lane's frames. The stream ends when the loan is dropped.
+    /// Lets another task read the lane's frames. When the loan is dropped, the stream ends after
+    /// the last piece of its current message.
     pub(super) fn lend(&mut self) -> (LaneLoan<'_>, impl Stream<Item = RaftFrame> + use<>) {
         let (_, closed) = lane();
         let lent = Arc::new(Mutex::new(std::mem::replace(self, closed)));
@@ -203,8 +204,9 @@ impl LaneReceiver {
             _end: end,
         };
         let messages = stream::poll_fn(move |cx| lent.lock().poll_messages(cx));
+        let messages = messages.take_until(ended);
         let frames = messages.flat_map(|messages| stream::iter(into_frames(messages)));
-        (loan, frames.take_until(ended))
+        (loan, frames)
     }
 
     /// Drops all queued messages.

@@ -173,6 +173,9 @@ async fn send_back(remote: &Remote, lanes: &mut [LaneReceiver; 2]) -> Infallible
 
 /// Opens a lane's call, sends its messages, and returns why the call ended. A peer that cannot dial
 /// us sends its messages back over this call, and they are delivered here too.
+///
+/// Dropping the future takes the lane back and ends the request, but the call has a task of its own.
+/// So the messages that are on their way still arrive. Nobody would send a lost proposal again.
 async fn send_lane(
     link: &PeerLink,
     kind: LaneKind,
@@ -187,15 +190,24 @@ async fn send_lane(
     let mut body = Some(Body::new(StreamBody::new(chunks)));
 
     // tonic makes the call, but its encoder takes twice the instructions for a small message.
-    let link = link.clone().map_request(|call: http::Request<Body>| {
+    let link = link.clone().map_request(move |call: http::Request<Body>| {
         call.map(|_empty| body.take().expect("this client makes one call"))
     });
     let mut request = Request::new(stream::empty());
     handshake::set_lane(request.metadata_mut(), kind);
     let mut client = PeerClient::new(link).max_decoding_message_size(MAX_FRAME_BYTES);
-    match client.raft(request).await {
-        Ok(answers) => take_all(group, remote.id, answers.into_inner()).await,
-        Err(status) => status,
+    let (group, id) = (group.clone(), remote.id);
+    let calling = async move {
+        match client.raft(request).await {
+            Ok(answers) => take_all(&group, id, answers.into_inner()).await,
+            Err(status) => status,
+        }
+    };
+
+    let call = tasks::spawn(remote.closing.clone().run_until_cancelled_owned(calling));
+    match call.await {
+        Ok(ended) => ended.unwrap_or_else(|| Status::unavailable("the peer was closed")),
+        Err(error) => Status::internal(error.to_string()),
     }
 }
 

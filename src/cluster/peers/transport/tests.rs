@@ -765,6 +765,25 @@ async fn a_new_url_is_used_only_when_the_appends_to_the_old_one_are_acknowledged
     until("the new URL", || remote.url_in_use() == url.parse().ok()).await;
 }
 
+/// A follower is forwarding a large put over a thin link when the leader's URL is updated.
+#[tokio::test]
+async fn a_proposal_on_its_way_to_the_old_url_still_arrives() {
+    let (mut one, two, proxy) = proxied_pair(2, Duration::from_secs(600)).await;
+    proxy.stall_after(64 << 10);
+    let proposal = with_entry(message(MsgPropose, 1, 2, 0), vec![7; 40 << 20]);
+    one.send(proposal.clone());
+    until("a full link", || proxy.has_stalled()).await;
+
+    let (socket, url) = bind(LOOPBACK);
+    serve(&two.transport.peers(), socket, None, &two.shutdown);
+    one.transport.set_peers(&[peer(2, &url)], &[]);
+    let remote = one.transport.group.remote(2).unwrap();
+    until("the new URL", || remote.url_in_use() == url.parse().ok()).await;
+
+    proxy.resume();
+    assert!(two.receive().await == proposal);
+}
+
 /// The acknowledgement has gone to a new leader.
 #[tokio::test]
 async fn a_new_url_is_used_even_if_an_append_is_never_acknowledged() {
