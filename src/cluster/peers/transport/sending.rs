@@ -174,8 +174,9 @@ async fn send_back(remote: &Remote, lanes: &mut [LaneReceiver; 2]) -> Infallible
 /// Opens a lane's call, sends its messages, and returns why the call ended. A peer that cannot dial
 /// us sends its messages back over this call, and they are delivered here too.
 ///
-/// Dropping the future takes the lane back and ends the request, but the call has a task of its own.
-/// So the messages that are on their way still arrive. Nobody would send a lost proposal again.
+/// Dropping the future returns the lane to its owner. The call continues in its own task until the
+/// peer has read the messages in flight. Otherwise a forwarded proposal could be lost, and its
+/// write would time out.
 async fn send_lane(
     link: &PeerLink,
     kind: LaneKind,
@@ -196,10 +197,11 @@ async fn send_lane(
     let mut request = Request::new(stream::empty());
     handshake::set_lane(request.metadata_mut(), kind);
     let mut client = PeerClient::new(link).max_decoding_message_size(MAX_FRAME_BYTES);
-    let (group, id) = (group.clone(), remote.id);
+    let group = group.clone();
+    let peer_id = remote.id;
     let calling = async move {
         match client.raft(request).await {
-            Ok(answers) => take_all(&group, id, answers.into_inner()).await,
+            Ok(answers) => take_all(&group, peer_id, answers.into_inner()).await,
             Err(status) => status,
         }
     };
