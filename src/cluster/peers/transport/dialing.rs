@@ -27,6 +27,7 @@ use tracing::{debug, error, info, warn};
 
 use super::disconnect::{DialFailure, Disconnect};
 use super::etcd::{self, EtcdSession};
+use super::lane::LaneKind;
 use super::remote::{OwnLink, PeerLink, Remote};
 use super::reverse::ReverseStreams;
 use super::{LocalMember, handshake};
@@ -143,7 +144,9 @@ impl Dialing {
         let has_just_worked = self.lost.as_ref().is_some_and(|(lost, at)| {
             lost == url && at.elapsed() < self.local.settings.election_timeout
         });
-        has_just_worked && !self.was_http1 && self.calls.borrow().open().is_none()
+        // A living peer may have no call for its bulk lane, while that lane uses our call.
+        let is_calling = self.calls.borrow().of_lane(LaneKind::Fast).is_some();
+        has_just_worked && !self.was_http1 && !is_calling
     }
 
     /// Doubles the backoff. Jitter keeps members that restart together from dialing together.

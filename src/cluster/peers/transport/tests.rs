@@ -1197,6 +1197,7 @@ async fn certificates_decide_who_is_a_member() {
     join_all(cases.map(check)).await;
 }
 
+/// The peer has no call for its bulk lane, because an append on our own call is not acknowledged.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refusing_peer_is_gone_only_once_its_own_connection_has_closed() {
     // A refusal counts for one election timeout after the connection was lost.
@@ -1205,9 +1206,18 @@ async fn a_refusing_peer_is_gone_only_once_its_own_connection_has_closed() {
         ..settings(1)
     };
     let (mut one, mut two) = (Endpoint::start(patient, LOOPBACK, None), start(2));
+    let (_socket, closed) = closed_port();
+    two.transport.set_peers(&[peer(1, &closed)], &[]);
+    let proxy = Proxy::start(&one.url).await;
     one.connect(two.peer()).await;
-    two.connect(one.peer()).await;
+    until("a route", || two.has_route(1)).await;
     two.assert_reaches(&one).await;
+    two.connect(peer(1, &proxy.url)).await;
+    two.send(message(MsgHeartbeat, 2, 1, 0));
+    one.receive_in_order(0, 1).await;
+    // Keeps the peer from opening the missing call.
+    proxy.stall_after(0);
+
     let is_gone = || {
         let mut events = std::iter::from_fn(|| one.events.next());
         events.any(|event| matches!(event, DriveEvent::Gone(2)))
@@ -1217,6 +1227,8 @@ async fn a_refusing_peer_is_gone_only_once_its_own_connection_has_closed() {
     // Lets some dials fail.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(!is_gone());
+
+    proxy.resume();
     two.transport.peers().close();
     wait_for("the report", || is_gone().then_some(())).await;
 }
