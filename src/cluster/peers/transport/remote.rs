@@ -234,6 +234,21 @@ impl Remote {
         self.metrics.round_trip.observe(spent.as_secs_f64());
     }
 
+    /// Runs a call in its own task, until the call ends or the peer is closed.
+    ///
+    /// The call continues if its connection is replaced, so the messages in flight arrive. Otherwise
+    /// a forwarded proposal could be lost, and its write would time out.
+    pub(super) async fn run_detached(
+        &self,
+        call: impl Future<Output = Status> + Send + 'static,
+    ) -> Status {
+        let task = tasks::spawn(self.closing.clone().run_until_cancelled_owned(call));
+        match task.await {
+            Ok(ended) => ended.unwrap_or_else(|| Status::unavailable("the peer was closed")),
+            Err(error) => Status::internal(error.to_string()),
+        }
+    }
+
     /// Opens a separate connection, so that a snapshot does not delay raft's messages.
     pub(super) async fn separate_client(
         &self,

@@ -174,9 +174,8 @@ async fn send_back(remote: &Remote, lanes: &mut [LaneReceiver; 2]) -> Infallible
 /// Opens a lane's call, sends its messages, and returns why the call ended. A peer that cannot dial
 /// us sends its messages back over this call, and they are delivered here too.
 ///
-/// Dropping the future returns the lane to its owner. The call continues in its own task until the
-/// peer has read the messages in flight. Otherwise a forwarded proposal could be lost, and its
-/// write would time out.
+/// Dropping the future returns the lane to its owner. The call continues until the peer has read
+/// the messages in flight.
 async fn send_lane(
     link: &PeerLink,
     kind: LaneKind,
@@ -205,12 +204,7 @@ async fn send_lane(
             Err(status) => status,
         }
     };
-
-    let call = tasks::spawn(remote.closing.clone().run_until_cancelled_owned(calling));
-    match call.await {
-        Ok(ended) => ended.unwrap_or_else(|| Status::unavailable("the peer was closed")),
-        Err(error) => Status::internal(error.to_string()),
-    }
+    remote.run_detached(calling).await
 }
 
 /// Encodes an uncompressed gRPC message.

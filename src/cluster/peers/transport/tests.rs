@@ -591,19 +591,23 @@ async fn mock_etcd(release: &'static str, is_known: bool) -> (String, Arc<[Atomi
     let stream = async move || {
         streams[0].fetch_add(1, Ordering::Relaxed);
         let status = [http::StatusCode::NOT_FOUND, http::StatusCode::OK][usize::from(is_known)];
-        let sent = wire::to_wire(message(MsgHeartbeat, 2, 1, 0)).encode_to_vec();
-        let body = [&(sent.len() as u64).to_be_bytes()[..], &sent].concat();
+        let body = stream_item(message(MsgHeartbeat, 2, 1, 0));
         (status, [("x-server-version", release)], body)
     };
     let take = async move || {
         posts[1].fetch_add(1, Ordering::Relaxed);
         http::StatusCode::NO_CONTENT
     };
-    let probe = async || r#"{"OK":true,"Now":"2026-01-01T00:00:00Z"}"#;
     let routes = axum::Router::new()
-        .route("/raft/probing", get(probe))
         .route("/raft/stream/{kind}/{id}", get(stream))
         .route("/raft", post(take));
+    (serve_like_etcd(routes), counts)
+}
+
+/// Serves `routes` and etcd's probe, and returns the URL.
+fn serve_like_etcd(routes: axum::Router) -> String {
+    let probe = async || r#"{"OK":true,"Now":"2026-01-01T00:00:00Z"}"#;
+    let routes = routes.route("/raft/probing", axum::routing::get(probe));
     let (socket, url) = bind(LOOPBACK);
     tokio::spawn(listener::serve(
         vec![socket],
@@ -612,7 +616,45 @@ async fn mock_etcd(release: &'static str, is_known: bool) -> (String, Arc<[Atomi
         listener::PortSettings::for_peers(Duration::from_secs(2)),
         CancellationToken::new(),
     ));
-    (url, counts)
+    url
+}
+
+/// Encodes a message for etcd's stream `message`.
+fn stream_item(message: Message) -> Vec<u8> {
+    let encoded = wire::to_wire(message).encode_to_vec();
+    [&(encoded.len() as u64).to_be_bytes()[..], &encoded].concat()
+}
+
+/// A follower that runs etcd is forwarding puts to its leader when the follower's URL is updated.
+#[tokio::test]
+async fn proposals_on_the_stream_from_etcds_old_url_still_arrive() {
+    use axum::routing::get;
+    const RELEASE: [(&str, &str); 1] = [("x-server-version", "3.7.5")];
+    let index = Arc::new(AtomicUsize::new(0));
+    let shared_index = index.clone();
+    let stream = async move || {
+        let proposals = futures_util::stream::unfold(shared_index, |index| async move {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            let proposal = message(MsgPropose, 2, 1, index.load(Ordering::Relaxed) as u64);
+            Some((Ok::<_, Status>(stream_item(proposal)), index))
+        });
+        (RELEASE, axum::body::Body::from_stream(proposals))
+    };
+    let no_stream = async || (http::StatusCode::NOT_FOUND, RELEASE);
+    let routes = axum::Router::new()
+        .route("/raft/stream/message/{id}", get(stream))
+        .route("/raft/stream/msgapp/{id}", get(no_stream));
+    let mut one = start(1);
+    one.connect(peer(2, &serve_like_etcd(routes))).await;
+    assert_eq!(one.receive().await.index, 0);
+
+    let (url, _) = mock_etcd("3.7.5", false).await;
+    one.transport.set_peers(&[peer(2, &url)], &[]);
+    let remote = one.transport.group.remote(2).unwrap();
+    until("the new URL", || remote.url_in_use() == url.parse().ok()).await;
+
+    index.store(1, Ordering::Relaxed);
+    while one.receive().await.index != 1 {}
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
+use tonic::Status;
 use tonic::body::Body;
 use tracing::debug;
 
@@ -84,7 +85,10 @@ impl EtcdSession {
         let (local, to, link) = (&*self.local, self.to, &*self.link);
         let read = async |kind, mut opened: Option<BodyReader>| loop {
             match opened {
-                Some(body) => return deliver(StreamDecoder::new(kind, body), group, to).await,
+                Some(body) => {
+                    let reading = deliver(StreamDecoder::new(kind, body), group.clone(), to);
+                    return remote.run_detached(reading).await.into();
+                }
                 None => {
                     opened = match open_stream(local, to, link, kind).await {
                         Ok(opened) => opened,
@@ -134,17 +138,18 @@ async fn open_stream(
     }
 }
 
-async fn deliver(mut stream: StreamDecoder, group: &Weak<PeerGroup>, from: u64) -> Disconnect {
+/// Delivers a stream's messages until it ends. The peer ends it when we open the next one.
+async fn deliver(mut stream: StreamDecoder, group: Weak<PeerGroup>, from: u64) -> Status {
     let mut delivery = None;
     loop {
         let message = stream.next().await;
         let Some(group) = group.upgrade() else {
-            return Disconnect::Failed("the member is stopping".to_owned());
+            return Status::unavailable("the member is stopping");
         };
         let delivery = delivery.get_or_insert_with(|| Delivery::new(&group, from));
         if let Err(status) = message.and_then(|message| delivery.take_message(&group, message)) {
             group.count_failure(from);
-            return status.into();
+            return status;
         }
     }
 }

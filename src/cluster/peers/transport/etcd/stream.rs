@@ -48,7 +48,9 @@ impl EtcdStream {
             (state, closed.clone()),
             move |(mut state, closed)| async move {
                 let (receiver, heartbeats, _guard) = &mut state;
+                // A chunk that has left its lane is still sent after the stream was closed.
                 let chunk = tokio::select! {
+                    biased;
                     chunk = receiver.recv() => chunk?,
                     _ = heartbeats.tick() => codec::heartbeat(kind),
                     () = closed.cancelled() => return None,
