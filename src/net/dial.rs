@@ -69,7 +69,8 @@ pub(crate) struct Dialer {
 /// Sends requests over one connection, and fails them once it is broken. Cheap to clone.
 pub(crate) type Link<B> = BoxCloneSyncService<Request<B>, Response<Incoming>, hyper::Error>;
 
-/// Drives a connection until it closes. Dropping the future closes the connection.
+/// Drives a connection until it closes. If the future is dropped, the connection closes once its calls
+/// have ended.
 pub(crate) type LinkDriver = BoxFuture<'static, Result<(), hyper::Error>>;
 
 /// An HTTP/1.1 connection, which carries one request at a time. It closes once this value and the

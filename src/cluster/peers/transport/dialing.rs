@@ -13,7 +13,9 @@
 //! over HTTP/1.1, as behind a proxy. gRPC is then tried again for as long as that connection lasts.
 //!
 //! After `member update`, a working connection stays until it fails or a new URL answers. Operators
-//! update all URLs first and restart the members afterwards, for example to turn on TLS.
+//! update all URLs first and restart the members afterwards, for example to turn on TLS. In etcd's
+//! protocol, it also stays while the old URL accepts connections: when we open a new stream, the peer
+//! ends the old one, and etcd drops the proposals that it has queued for it.
 //!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
 //! `is_membership_intact` in Bitnami's image). `docs/reference/log.md` guarantees them.
@@ -144,7 +146,7 @@ impl Dialing {
         let has_just_worked = self.lost.as_ref().is_some_and(|(lost, at)| {
             lost == url && at.elapsed() < self.local.settings.election_timeout
         });
-        // A living peer may have no call for its bulk lane, while that lane uses our call.
+        // Only the fast lane counts, because the peer's appends may still go back over our own call.
         let is_calling = self.calls.borrow().of_lane(LaneKind::Fast).is_some();
         has_just_worked && !self.was_http1 && !is_calling
     }
@@ -197,10 +199,9 @@ impl Dialing {
         let mut updates = self.urls.clone();
         loop {
             let urls = updates.borrow_and_update().clone();
-            let is_listed = urls.contains(url);
             tokio::select! {
-                connection = self.upgrade(url, link), if is_listed => return (url.clone(), connection),
-                moved = self.follow(&urls), if !is_listed => return moved,
+                upgraded = self.upgrade(&urls, link) => return upgraded,
+                moved = self.follow(&urls, link), if !urls.contains(url) => return moved,
                 // `self.remote` owns the channel's sender, so `changed` cannot fail.
                 _ = updates.changed() => {}
             }
@@ -208,7 +209,13 @@ impl Dialing {
     }
 
     /// Dials the peer's new URLs until one answers. Logs the failures of the first round.
-    async fn follow(&self, urls: &[Url]) -> (Url, PeerConnection) {
+    async fn follow(&self, urls: &[Url], old: &OwnLink) -> (Url, PeerConnection) {
+        if let OwnLink::Etcd(old) = old {
+            while old.connect().await.is_ok() {
+                tokio::time::sleep(PING_PERIOD).await;
+            }
+        }
+
         let mut pause = LAST_PAUSE;
         loop {
             for url in urls {
@@ -235,16 +242,18 @@ impl Dialing {
 
     /// Resolves when gRPC reaches a peer that runs stele and is connected over HTTP/1.1. Never
     /// resolves for other connections.
-    async fn upgrade(&self, url: &Url, link: &OwnLink) -> PeerConnection {
+    async fn upgrade(&self, urls: &[Url], link: &OwnLink) -> (Url, PeerConnection) {
         if !matches!(link, OwnLink::Etcd(link) if link.runs_stele()) {
             return std::future::pending().await;
         }
         let mut pause = LAST_PAUSE;
         loop {
             tokio::time::sleep(pause).await;
-            // The reason was logged when this connection was opened.
-            if let Ok(connection) = self.dial_grpc(url).await {
-                return connection;
+            for url in urls {
+                // The reason was logged when this connection was opened.
+                if let Ok(connection) = self.dial_grpc(url).await {
+                    return (url.clone(), connection);
+                }
             }
             pause = (2 * pause).min(LAST_UPGRADE_PAUSE);
         }

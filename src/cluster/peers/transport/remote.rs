@@ -234,10 +234,10 @@ impl Remote {
         self.metrics.round_trip.observe(spent.as_secs_f64());
     }
 
-    /// Runs a call in its own task, until the call ends or the peer is closed.
+    /// Runs a gRPC call or reads a stream in its own task, until that ends or the peer is closed.
     ///
-    /// The call continues if its connection is replaced, so the messages in flight arrive. Otherwise
-    /// a forwarded proposal could be lost, and its write would time out.
+    /// The task continues if its connection is replaced. Otherwise a forwarded proposal that is in
+    /// flight would be lost, and its write would time out.
     pub(super) async fn run_detached(
         &self,
         call: impl Future<Output = Status> + Send + 'static,

@@ -4,11 +4,12 @@
 //! time-critical messages such as heartbeats use the fast lane.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
-use futures_util::FutureExt as _;
+use axum::extract::Path;
 use futures_util::future::join_all;
+use futures_util::{FutureExt as _, StreamExt as _};
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::MessageType::*;
@@ -18,6 +19,7 @@ use rcgen::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
+use tokio_stream::wrappers::IntervalStream;
 use tonic::{Code, Status};
 
 use super::*;
@@ -625,34 +627,50 @@ fn stream_item(message: Message) -> Vec<u8> {
     [&(encoded.len() as u64).to_be_bytes()[..], &encoded].concat()
 }
 
-/// A follower that runs etcd is forwarding puts to its leader when the follower's URL is updated.
-#[tokio::test]
-async fn proposals_on_the_stream_from_etcds_old_url_still_arrive() {
-    use axum::routing::get;
-    const RELEASE: [(&str, &str); 1] = [("x-server-version", "3.7.5")];
-    let index = Arc::new(AtomicUsize::new(0));
-    let shared_index = index.clone();
-    let stream = async move || {
-        let proposals = futures_util::stream::unfold(shared_index, |index| async move {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-            let proposal = message(MsgPropose, 2, 1, index.load(Ordering::Relaxed) as u64);
-            Some((Ok::<_, Status>(stream_item(proposal)), index))
+/// A mock of an etcd follower that keeps forwarding proposals with the given index.
+fn forwarding_etcd(index: Arc<AtomicU64>) -> String {
+    const HEARTBEAT: u8 = 0;
+    let stream = async move |Path((kind, _caller)): Path<(String, String)>| {
+        let items = IntervalStream::new(tokio::time::interval(Duration::from_millis(10)));
+        let items = items.map(move |_| {
+            if kind == "msgapp" {
+                return Ok::<_, Status>(vec![HEARTBEAT]);
+            }
+            let index = index.load(Ordering::Relaxed);
+            Ok(stream_item(message(MsgPropose, 2, 1, index)))
         });
-        (RELEASE, axum::body::Body::from_stream(proposals))
+        let body = axum::body::Body::from_stream(items);
+        ([("x-server-version", "3.7.5")], body)
     };
-    let no_stream = async || (http::StatusCode::NOT_FOUND, RELEASE);
-    let routes = axum::Router::new()
-        .route("/raft/stream/message/{id}", get(stream))
-        .route("/raft/stream/msgapp/{id}", get(no_stream));
+    let routes = axum::Router::new().route("/raft/stream/{kind}/{id}", axum::routing::get(stream));
+    serve_like_etcd(routes)
+}
+
+/// A follower that runs etcd is forwarding puts when its URL is updated. A new stream would make it
+/// drop those that it has queued.
+#[tokio::test]
+async fn etcds_streams_stay_while_its_old_url_accepts_connections() {
+    let index = Arc::new(AtomicU64::new(0));
+    let old_url = Proxy::start(&forwarding_etcd(index.clone())).await;
     let mut one = start(1);
-    one.connect(peer(2, &serve_like_etcd(routes))).await;
+    one.connect(peer(2, &old_url.url)).await;
     assert_eq!(one.receive().await.index, 0);
 
-    let (url, _) = mock_etcd("3.7.5", false).await;
-    one.transport.set_peers(&[peer(2, &url)], &[]);
-    let remote = one.transport.group.remote(2).unwrap();
-    until("the new URL", || remote.url_in_use() == url.parse().ok()).await;
+    let (new_url, counts) = mock_etcd("3.7.5", false).await;
+    let [new_streams, _] = &*counts;
+    one.transport.set_peers(&[peer(2, &new_url)], &[]);
+    // Lets a dial succeed.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    assert_eq!(new_streams.load(Ordering::Relaxed), 0);
 
+    old_url.stop_accepting();
+    let remote = one.transport.group.remote(2).unwrap();
+    until("the new URL", || {
+        remote.url_in_use() == new_url.parse().ok()
+    })
+    .await;
+
+    // The old stream is read for as long as the peer writes to it.
     index.store(1, Ordering::Relaxed);
     while one.receive().await.index != 1 {}
 }
@@ -968,6 +986,7 @@ async fn socket_files_are_dialed_too() {
 struct Proxy {
     url: String,
     stall: Arc<Stall>,
+    accepting: JoinHandle<()>,
 }
 
 struct Stall {
@@ -986,7 +1005,7 @@ impl Proxy {
             has_begun: AtomicBool::new(false),
         });
         let shared = stall.clone();
-        tokio::spawn(async move {
+        let accepting = tokio::spawn(async move {
             while let Ok((from, _)) = listener.accept().await {
                 let to = TcpStream::connect(to).await.unwrap();
                 let (read_from, write_from) = from.into_split();
@@ -995,7 +1014,16 @@ impl Proxy {
                 tokio::spawn(pass_on(read_to, write_from, shared.clone()));
             }
         });
-        Proxy { url, stall }
+        Proxy {
+            url,
+            stall,
+            accepting,
+        }
+    }
+
+    /// The open connections stay.
+    fn stop_accepting(&self) {
+        self.accepting.abort();
     }
 
     fn stall_after(&self, bytes: usize) {

@@ -81,7 +81,7 @@ impl EtcdLink {
 
     /// Opens a connection for the next request. A failure is a `DialError` rather than a request's
     /// `Status`, so it tells why the peer cannot be reached.
-    pub(super) async fn connect(&self) -> Result<(), DialError> {
+    pub(in crate::cluster::peers::transport) async fn connect(&self) -> Result<(), DialError> {
         let connection = self.dialer.dial_http1(&self.url).await?;
         self.idle.lock().push((Instant::now(), connection));
         Ok(())

@@ -48,7 +48,7 @@ impl EtcdStream {
             (state, closed.clone()),
             move |(mut state, closed)| async move {
                 let (receiver, heartbeats, _guard) = &mut state;
-                // A chunk that has left its lane is still sent after the stream was closed.
+                // The order matters: a chunk that has left its lane is sent before the stream ends.
                 let chunk = tokio::select! {
                     biased;
                     chunk = receiver.recv() => chunk?,
