@@ -13,13 +13,15 @@
 //! over HTTP/1.1, as behind a proxy. gRPC is then tried again for as long as that connection lasts.
 //!
 //! After `member update`, a working connection stays until it fails or a new URL answers. Operators
-//! update all URLs first and restart the members afterwards, for example to turn on TLS. In etcd's
-//! protocol, it also stays while the old URL accepts connections: when we open a new stream, the peer
-//! ends the old one, and etcd drops the proposals that it has queued for it.
+//! update all URLs first and restart the members afterwards, for example to turn on TLS.
+//!
+//! In etcd's protocol only the requests move to the new URL, and the streams stay until they fail.
+//! A new stream would make etcd drop the proposals that are queued for the old one.
 //!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
 //! `is_membership_intact` in Bitnami's image). `docs/reference/log.md` guarantees them.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -140,13 +142,13 @@ impl Dialing {
     }
 
     /// Whether a refusal at `url` means that the peer's process has ended: the URL worked a moment
-    /// ago, and the peer's own connection has closed too. A peer that may run etcd does not count,
-    /// because a leader of etcd relies on the election timeout when it renews leases.
+    /// ago, and the peer's call for its fast lane has closed too. A peer that may run etcd does not
+    /// count, because a leader of etcd relies on the election timeout when it renews leases.
     fn suggests_crash(&self, url: &Url) -> bool {
         let has_just_worked = self.lost.as_ref().is_some_and(|(lost, at)| {
             lost == url && at.elapsed() < self.local.settings.election_timeout
         });
-        // Only the fast lane counts, because the peer's appends may still go back over our own call.
+        // A living peer may have no call for its bulk lane, which can still be using our call.
         let is_calling = self.calls.borrow().of_lane(LaneKind::Fast).is_some();
         has_just_worked && !self.was_http1 && !is_calling
     }
@@ -200,26 +202,46 @@ impl Dialing {
         loop {
             let urls = updates.borrow_and_update().clone();
             tokio::select! {
-                upgraded = self.upgrade(&urls, link) => return upgraded,
-                moved = self.follow(&urls, link), if !urls.contains(url) => return moved,
+                better = self.replacement_among(&urls, url, link) => return better,
                 // `self.remote` owns the channel's sender, so `changed` cannot fail.
                 _ = updates.changed() => {}
             }
         }
     }
 
-    /// Dials the peer's new URLs until one answers. Logs the failures of the first round.
-    async fn follow(&self, urls: &[Url], old: &OwnLink) -> (Url, PeerConnection) {
-        if let OwnLink::Etcd(old) = old {
-            while old.connect().await.is_ok() {
-                tokio::time::sleep(PING_PERIOD).await;
+    async fn replacement_among(
+        &self,
+        urls: &[Url],
+        in_use: &Url,
+        link: &OwnLink,
+    ) -> (Url, PeerConnection) {
+        match link {
+            OwnLink::Stele(_) if urls.contains(in_use) => pending().await,
+            OwnLink::Stele(_) => self.follow(urls, |url| self.dial(url)).await,
+            OwnLink::Etcd(link) => {
+                if !urls.contains(&link.url()) {
+                    let probe = |url| EtcdSession::probe(&self.local, self.remote.id, url);
+                    let (url, _) = self.follow(urls, probe).await;
+                    link.move_to(url);
+                }
+                if !link.runs_stele() {
+                    return pending().await;
+                }
+                self.upgrade(urls).await
             }
         }
+    }
 
+    /// Dials the peer's new URLs until one answers. Logs the failures of the first round.
+    async fn follow<'u, T, E, F>(&self, urls: &'u [Url], dial: impl Fn(&'u Url) -> F) -> (Url, T)
+    where
+        F: Future<Output = Result<T, E>>,
+        E: Into<Disconnect>,
+    {
         let mut pause = LAST_PAUSE;
         loop {
             for url in urls {
-                let error = match self.dial(url).await {
+                let error = match dial(url).await.map_err(E::into) {
                     Ok(connection) => return (url.clone(), connection),
                     Err(Disconnect::Failed(error) | Disconnect::Refused(error)) => error,
                     Err(Disconnect::OtherCluster(_)) => OTHER_CLUSTER.to_owned(),
@@ -240,12 +262,8 @@ impl Dialing {
         }
     }
 
-    /// Resolves when gRPC reaches a peer that runs stele and is connected over HTTP/1.1. Never
-    /// resolves for other connections.
-    async fn upgrade(&self, urls: &[Url], link: &OwnLink) -> (Url, PeerConnection) {
-        if !matches!(link, OwnLink::Etcd(link) if link.runs_stele()) {
-            return std::future::pending().await;
-        }
+    /// Resolves when gRPC reaches a peer that runs stele and is connected over HTTP/1.1.
+    async fn upgrade(&self, urls: &[Url]) -> (Url, PeerConnection) {
         let mut pause = LAST_PAUSE;
         loop {
             tokio::time::sleep(pause).await;

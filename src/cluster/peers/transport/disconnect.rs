@@ -53,6 +53,13 @@ pub(super) enum DialFailure {
     Protocol(Disconnect),
 }
 
+impl From<DialFailure> for Disconnect {
+    fn from(failure: DialFailure) -> Disconnect {
+        let (DialFailure::Final(ended) | DialFailure::Protocol(ended)) = failure;
+        ended
+    }
+}
+
 impl From<DialError> for DialFailure {
     fn from(error: DialError) -> DialFailure {
         let failed = Disconnect::Failed(error.to_string());

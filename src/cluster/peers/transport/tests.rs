@@ -10,6 +10,7 @@ use std::time::Instant;
 use axum::extract::Path;
 use futures_util::future::join_all;
 use futures_util::{FutureExt as _, StreamExt as _};
+use http::HeaderMap;
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::MessageType::*;
@@ -22,6 +23,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::IntervalStream;
 use tonic::{Code, Status};
 
+use super::remote::OwnLink;
 use super::*;
 use crate::cluster::consensus::DriveEvent;
 use crate::cluster::consensus::tests::fixture::{
@@ -603,12 +605,12 @@ async fn mock_etcd(release: &'static str, is_known: bool) -> (String, Arc<[Atomi
     let routes = axum::Router::new()
         .route("/raft/stream/{kind}/{id}", get(stream))
         .route("/raft", post(take));
-    (serve_like_etcd(routes), counts)
+    (serve_like_etcd(routes, HeaderMap::new()), counts)
 }
 
 /// Serves `routes` and etcd's probe, and returns the URL.
-fn serve_like_etcd(routes: axum::Router) -> String {
-    let probe = async || r#"{"OK":true,"Now":"2026-01-01T00:00:00Z"}"#;
+fn serve_like_etcd(routes: axum::Router, probe_headers: HeaderMap) -> String {
+    let probe = async || (probe_headers, r#"{"OK":true,"Now":"2026-01-01T00:00:00Z"}"#);
     let routes = routes.route("/raft/probing", axum::routing::get(probe));
     let (socket, url) = bind(LOOPBACK);
     tokio::spawn(listener::serve(
@@ -627,8 +629,8 @@ fn stream_item(message: Message) -> Vec<u8> {
     [&(encoded.len() as u64).to_be_bytes()[..], &encoded].concat()
 }
 
-/// A mock of an etcd follower that keeps forwarding proposals with the given index.
-fn forwarding_etcd(index: Arc<AtomicU64>) -> String {
+/// A mock of a follower that keeps forwarding proposals with the given index, in etcd's protocol.
+fn forwarding_follower(index: Arc<AtomicU64>, probe_headers: HeaderMap) -> String {
     const HEARTBEAT: u8 = 0;
     let stream = async move |Path((kind, _caller)): Path<(String, String)>| {
         let items = IntervalStream::new(tokio::time::interval(Duration::from_millis(10)));
@@ -643,34 +645,45 @@ fn forwarding_etcd(index: Arc<AtomicU64>) -> String {
         ([("x-server-version", "3.7.5")], body)
     };
     let routes = axum::Router::new().route("/raft/stream/{kind}/{id}", axum::routing::get(stream));
-    serve_like_etcd(routes)
+    serve_like_etcd(routes, probe_headers)
 }
 
 /// A follower that runs etcd is forwarding puts when its URL is updated. A new stream would make it
 /// drop those that it has queued.
 #[tokio::test]
-async fn etcds_streams_stay_while_its_old_url_accepts_connections() {
-    let index = Arc::new(AtomicU64::new(0));
-    let old_url = Proxy::start(&forwarding_etcd(index.clone())).await;
+async fn requests_go_to_etcds_new_url_but_its_streams_stay() {
+    let old_url = forwarding_follower(Arc::default(), HeaderMap::new());
     let mut one = start(1);
-    one.connect(peer(2, &old_url.url)).await;
-    assert_eq!(one.receive().await.index, 0);
+    one.connect(peer(2, &old_url)).await;
+    assert_eq!(one.receive().await.msg_type, MsgPropose);
 
     let (new_url, counts) = mock_etcd("3.7.5", false).await;
-    let [new_streams, _] = &*counts;
+    let [streams, posts] = &*counts;
     one.transport.set_peers(&[peer(2, &new_url)], &[]);
-    // Lets a dial succeed.
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    assert_eq!(new_streams.load(Ordering::Relaxed), 0);
-
-    old_url.stop_accepting();
-    let remote = one.transport.group.remote(2).unwrap();
-    until("the new URL", || {
-        remote.url_in_use() == new_url.parse().ok()
+    until("a POST to the new URL", || {
+        one.send(message(MsgHeartbeat, 1, 2, 0));
+        posts.load(Ordering::Relaxed) > 0
     })
     .await;
+    assert_eq!(streams.load(Ordering::Relaxed), 0);
+}
 
-    // The old stream is read for as long as the peer writes to it.
+/// A follower that runs stele is forwarding puts when it gets a URL without its HTTP/1.1 proxy.
+#[tokio::test]
+async fn proposals_on_a_stream_still_arrive_after_the_change_to_grpc() {
+    let index = Arc::new(AtomicU64::new(0));
+    let mut of_stele = HeaderMap::new();
+    of_stele.insert("x-stele-peer-version", handshake::VERSION.into());
+    let old_url = forwarding_follower(index.clone(), of_stele);
+    let mut one = start(1);
+    one.connect(peer(2, &old_url)).await;
+    assert_eq!(one.receive().await.index, 0);
+
+    let two = start(2);
+    one.transport.set_peers(&[two.peer()], &[]);
+    let remote = one.transport.group.remote(2).unwrap();
+    until("gRPC", || matches!(remote.link(), Some(OwnLink::Stele(_)))).await;
+
     index.store(1, Ordering::Relaxed);
     while one.receive().await.index != 1 {}
 }
@@ -986,7 +999,6 @@ async fn socket_files_are_dialed_too() {
 struct Proxy {
     url: String,
     stall: Arc<Stall>,
-    accepting: JoinHandle<()>,
 }
 
 struct Stall {
@@ -1005,7 +1017,7 @@ impl Proxy {
             has_begun: AtomicBool::new(false),
         });
         let shared = stall.clone();
-        let accepting = tokio::spawn(async move {
+        tokio::spawn(async move {
             while let Ok((from, _)) = listener.accept().await {
                 let to = TcpStream::connect(to).await.unwrap();
                 let (read_from, write_from) = from.into_split();
@@ -1014,16 +1026,7 @@ impl Proxy {
                 tokio::spawn(pass_on(read_to, write_from, shared.clone()));
             }
         });
-        Proxy {
-            url,
-            stall,
-            accepting,
-        }
-    }
-
-    /// The open connections stay.
-    fn stop_accepting(&self) {
-        self.accepting.abort();
+        Proxy { url, stall }
     }
 
     fn stall_after(&self, bytes: usize) {

@@ -3,7 +3,7 @@
 //! An HTTP/1.1 connection carries one request at a time. Short requests share a pool of
 //! connections. A stream or a snapshot gets a connection of its own.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -32,16 +32,21 @@ const MAX_RESPONSE_BYTES: usize = 100 << 20;
 
 /// Sends requests to a peer. Each carries the headers that identify both sides.
 pub(crate) struct EtcdLink {
-    url: Url,
+    pool: Mutex<Arc<Pool>>,
     dialer: Dialer,
     headers: HeaderMap,
     /// The headers of stele's own calls.
     pub(super) handshake: HeaderMap,
     /// Whether the peer runs stele. The first probe sets this.
     pub(super) runs_stele: OnceLock<bool>,
+    pub(super) call_turns: Semaphore,
+}
+
+/// The idle connections to one URL.
+struct Pool {
+    url: Url,
     /// The newest connection is last.
     idle: Mutex<Vec<(Instant, Http1Link)>>,
-    pub(super) call_turns: Semaphore,
 }
 
 impl EtcdLink {
@@ -69,21 +74,29 @@ impl EtcdLink {
 
     pub(super) fn with_headers(dialer: Dialer, url: Url, headers: HeaderMap) -> EtcdLink {
         EtcdLink {
-            url,
+            pool: Mutex::new(Pool::new(url)),
             dialer,
             headers,
             handshake: HeaderMap::new(),
             runs_stele: OnceLock::new(),
-            idle: Mutex::default(),
             call_turns: Semaphore::new(MAX_CALLS),
         }
     }
 
+    pub(in crate::cluster::peers::transport) fn url(&self) -> Url {
+        self.pool.lock().url.clone()
+    }
+
+    /// Sends all later requests to `url`. Open streams and requests in flight continue.
+    pub(in crate::cluster::peers::transport) fn move_to(&self, url: Url) {
+        *self.pool.lock() = Pool::new(url);
+    }
+
     /// Opens a connection for the next request. A failure is a `DialError` rather than a request's
     /// `Status`, so it tells why the peer cannot be reached.
-    pub(in crate::cluster::peers::transport) async fn connect(&self) -> Result<(), DialError> {
-        let connection = self.dialer.dial_http1(&self.url).await?;
-        self.idle.lock().push((Instant::now(), connection));
+    pub(super) async fn connect(&self) -> Result<(), DialError> {
+        let pool = self.pool.lock().clone();
+        pool.put(self.dialer.dial_http1(&pool.url).await?);
         Ok(())
     }
 
@@ -97,10 +110,11 @@ impl EtcdLink {
 
     /// Sends a request and reads its whole response. The caller must set a timeout.
     pub(super) async fn call(&self, request: Request<Body>) -> Result<Response<Bytes>, Status> {
-        let mut connection = self.connection().await?;
+        let pool = self.pool.lock().clone();
+        let mut connection = pool.take(&self.dialer).await?;
         let (head, body) = connection.send(request).await.map_err(broken)?.into_parts();
         let body = BodyReader::new(body).until_end(MAX_RESPONSE_BYTES).await?;
-        self.idle.lock().push((Instant::now(), connection));
+        pool.put(connection);
         Ok(Response::from_parts(head, body))
     }
 
@@ -110,16 +124,25 @@ impl EtcdLink {
         &self,
         request: Request<Body>,
     ) -> Result<Response<BodyReader>, Status> {
-        let response = self
-            .connection()
-            .await?
-            .send(request)
-            .await
-            .map_err(broken)?;
+        let pool = self.pool.lock().clone();
+        let mut connection = pool.take(&self.dialer).await?;
+        let response = connection.send(request).await.map_err(broken)?;
         Ok(response.map(BodyReader::new))
     }
+}
 
-    async fn connection(&self) -> Result<Http1Link, Status> {
+impl Pool {
+    fn new(url: Url) -> Arc<Pool> {
+        let idle = Mutex::default();
+        Arc::new(Pool { url, idle })
+    }
+
+    fn put(&self, connection: Http1Link) {
+        self.idle.lock().push((Instant::now(), connection));
+    }
+
+    /// Returns an idle connection, or else opens one.
+    async fn take(&self, dialer: &Dialer) -> Result<Http1Link, Status> {
         let reused = {
             let mut idle = self.idle.lock();
             idle.retain(|(since, connection)| {
@@ -129,8 +152,7 @@ impl EtcdLink {
         };
         match reused {
             Some((_, connection)) => Ok(connection),
-            None => self
-                .dialer
+            None => dialer
                 .dial_http1(&self.url)
                 .await
                 .map_err(|error| Status::unavailable(error.to_string())),
