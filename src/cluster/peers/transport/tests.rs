@@ -639,7 +639,8 @@ fn forwarding_follower(index: Arc<AtomicU64>, probe_headers: HeaderMap) -> Strin
                 return Ok::<_, Status>(vec![HEARTBEAT]);
             }
             let index = index.load(Ordering::Relaxed);
-            Ok(stream_item(message(MsgPropose, 2, 1, index)))
+            let proposal = with_entry(message(MsgPropose, 2, 1, index), "x");
+            Ok(stream_item(proposal))
         });
         let body = axum::body::Body::from_stream(items);
         ([("x-server-version", "3.7.5")], body)
