@@ -15,7 +15,7 @@
 //! After `member update`, a working connection stays until it fails or a new URL answers. Operators
 //! update all URLs first and restart the members afterwards, for example to turn on TLS.
 //!
-//! In etcd's protocol only the requests move to the new URL, and the streams stay until they fail.
+//! In etcd's protocol only the requests move to the new URL, and the streams stay while all works.
 //! A new stream would make etcd drop the proposals that are queued for the old one.
 //!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
