@@ -1,6 +1,6 @@
 //! The public handle for calls to other members.
 //!
-//! A call goes to the same peer URL as raft's messages, in the protocol that the peer speaks. It
+//! A call uses this member's own connection to the peer, in the protocol that the peer speaks. It
 //! fails at once if the peer is disconnected. The peer's statuses are returned unchanged. Callers
 //! must set their own timeout: a call to a silent peer fails only when a ping times out, after five
 //! seconds or more.

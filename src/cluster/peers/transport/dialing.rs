@@ -15,8 +15,8 @@
 //! After `member update`, a working connection stays until it fails or a new URL answers. Operators
 //! update all URLs first and restart the members afterwards, for example to turn on TLS.
 //!
-//! In etcd's protocol only the requests move to the new URL, and the streams stay while all works.
-//! A new stream would make etcd drop the proposals that are queued for the old one.
+//! In etcd's protocol only the requests move to the new URL, and the streams stay until a stream or
+//! a ping fails. A new stream would make etcd drop the proposals that are queued for the old one.
 //!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
 //! `is_membership_intact` in Bitnami's image). `docs/reference/log.md` guarantees them.
