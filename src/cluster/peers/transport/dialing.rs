@@ -15,12 +15,14 @@
 //! After `member update`, a working connection stays until it fails or a new URL answers. Operators
 //! update all URLs first and restart the members afterwards, for example to turn on TLS.
 //!
-//! In etcd's protocol only the requests move to the new URL, and the streams stay until a stream or
-//! a ping fails. A new stream would make etcd drop the proposals that are queued for the old one.
+//! In etcd's protocol the streams stay on their URL, because a new stream would make etcd drop the
+//! proposals that are queued for the old one. Only the requests move to a new URL, once the right
+//! member answers there. They return to the streams' URL whenever a ping fails or times out.
 //!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
 //! `is_membership_intact` in Bitnami's image). `docs/reference/log.md` guarantees them.
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -30,7 +32,7 @@ use tonic::{Code, Status};
 use tracing::{debug, error, info, warn};
 
 use super::disconnect::{DialFailure, Disconnect};
-use super::etcd::{self, EtcdSession};
+use super::etcd::{self, EtcdLink, EtcdSession};
 use super::lane::LaneKind;
 use super::remote::{OwnLink, PeerLink, Remote};
 use super::reverse::ReverseStreams;
@@ -218,30 +220,38 @@ impl Dialing {
         match link {
             OwnLink::Stele(_) if urls.contains(in_use) => pending().await,
             OwnLink::Stele(_) => self.follow(urls, |url| self.dial(url)).await,
-            OwnLink::Etcd(link) => {
-                if !urls.contains(&link.url()) {
-                    let probe = |url| EtcdSession::probe(&self.local, self.remote.id, url);
-                    let (url, _) = self.follow(urls, probe).await;
-                    link.move_to(url);
-                }
-                if !link.runs_stele() {
-                    return pending().await;
-                }
-                self.upgrade(urls).await
-            }
+            OwnLink::Etcd(link) => tokio::select! {
+                never = self.move_requests(urls, link) => match never {},
+                better = self.upgrade(urls), if link.runs_stele() => better,
+            },
         }
     }
 
+    /// Whenever the requests of `link` go to none of `urls`, moves them to the first that answers.
+    async fn move_requests(&self, urls: &[Url], link: &EtcdLink) -> Infallible {
+        loop {
+            link.until_outside(urls).await;
+            let (url, ()) = self.follow(urls, |url| self.find_peer_at(url)).await;
+            let member = format!("{:x}", self.remote.id);
+            info!(member, %url, "sending requests to a member's new peer URL");
+            link.move_to(url);
+        }
+    }
+
+    async fn find_peer_at(&self, url: &Url) -> Result<(), Disconnect> {
+        let session = EtcdSession::probe(&self.local, self.remote.id, url).await?;
+        session.check_identity().await
+    }
+
     /// Dials the peer's new URLs until one answers. Logs the failures of the first round.
-    async fn follow<'u, T, E, F>(&self, urls: &'u [Url], dial: impl Fn(&'u Url) -> F) -> (Url, T)
+    async fn follow<'u, T, F>(&self, urls: &'u [Url], dial: impl Fn(&'u Url) -> F) -> (Url, T)
     where
-        F: Future<Output = Result<T, E>>,
-        E: Into<Disconnect>,
+        F: Future<Output = Result<T, Disconnect>>,
     {
         let mut pause = LAST_PAUSE;
         loop {
             for url in urls {
-                let error = match dial(url).await.map_err(E::into) {
+                let error = match dial(url).await {
                     Ok(connection) => return (url.clone(), connection),
                     Err(Disconnect::Failed(error) | Disconnect::Refused(error)) => error,
                     Err(Disconnect::OtherCluster(_)) => OTHER_CLUSTER.to_owned(),
@@ -370,15 +380,31 @@ impl Dialing {
         }
     }
 
-    /// Pings until the connection fails.
-    pub(super) async fn keep_pinging(&self, link: &OwnLink) -> Status {
+    /// Pings until the connection to `url` fails.
+    pub(super) async fn keep_pinging(&self, url: &Url, link: &OwnLink) -> Status {
         loop {
             tokio::time::sleep(PING_PERIOD).await;
-            match self.ping(link).await {
-                // A slow ping is not a failure. HTTP/2 keep-alives, or the heartbeats of
-                // etcd's streams, detect a dead peer.
-                Err(status) if status.code() != Code::DeadlineExceeded => return status,
-                _ => {}
+            let moved = match link {
+                OwnLink::Etcd(link) if link.url() != *url => Some(link),
+                _ => None,
+            };
+            let Err(status) = self.ping(link).await else {
+                continue;
+            };
+            if let Some(moved) = moved {
+                warn!(
+                    member = format!("{:x}", self.remote.id),
+                    url = %moved.url(),
+                    error = status.message(),
+                    "a member's new peer URL has stopped answering; using the old one"
+                );
+                moved.move_to(url.clone());
+                continue;
+            }
+            // A slow ping is not a failure. HTTP/2 keep-alives, or the heartbeats of etcd's
+            // streams, detect a dead peer.
+            if status.code() != Code::DeadlineExceeded {
+                return status;
             }
         }
     }

@@ -101,7 +101,7 @@ async fn keep_sending(
         };
         let ended = tokio::select! {
             ended = send_over(connection, old_way, lanes, group, remote) => ended,
-            status = dialing.keep_pinging(&own) => status.into(),
+            status = dialing.keep_pinging(&url, &own) => status.into(),
             // The peer stays reachable, and its queued messages take the new connection.
             better = replacing => {
                 replacement = Some(better);

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use axum::extract::Path;
+use axum::response::IntoResponse as _;
 use futures_util::future::join_all;
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::HeaderMap;
@@ -592,11 +593,15 @@ async fn mock_etcd(release: &'static str, is_known: bool) -> (String, Arc<[Atomi
     use axum::routing::{get, post};
     let counts = Arc::new([0, 0].map(AtomicUsize::new));
     let (streams, posts) = (counts.clone(), counts.clone());
-    let stream = async move || {
+    let stream = async move |Path((_kind, reader)): Path<(String, String)>| {
+        if reader == "2" {
+            let cluster = [("x-etcd-cluster-id", format!("{CLUSTER:x}"))];
+            return (http::StatusCode::NOT_FOUND, cluster).into_response();
+        }
         streams[0].fetch_add(1, Ordering::Relaxed);
         let status = [http::StatusCode::NOT_FOUND, http::StatusCode::OK][usize::from(is_known)];
         let body = stream_item(message(MsgHeartbeat, 2, 1, 0));
-        (status, [("x-server-version", release)], body)
+        (status, [("x-server-version", release)], body).into_response()
     };
     let take = async move || {
         posts[1].fetch_add(1, Ordering::Relaxed);
@@ -667,6 +672,63 @@ async fn requests_go_to_etcds_new_url_but_its_streams_stay() {
     })
     .await;
     assert_eq!(streams.load(Ordering::Relaxed), 0);
+}
+
+/// An operator lists URLs that lead to another member, another cluster and a web server.
+#[tokio::test]
+async fn requests_move_only_to_a_url_of_the_right_member() {
+    let old_url = forwarding_follower(Arc::default(), HeaderMap::new());
+    let mut one = start(1);
+    one.connect(peer(2, &old_url)).await;
+    let link = one.transport.peers().etcd_link(2).unwrap();
+
+    let other_member = start(3);
+    let mut of_other_cluster = settings(2);
+    of_other_cluster.cluster_id += 1;
+    let other_cluster = Endpoint::start(of_other_cluster, LOOPBACK, None);
+    let web_server = serve_like_etcd(axum::Router::new(), HeaderMap::new());
+    let two = start(2);
+    let urls = [&other_member.url, &other_cluster.url, &web_server, &two.url];
+    let urls = urls.map(String::clone).to_vec();
+    one.transport.set_peers(&[Peer { id: 2, urls }], &[]);
+
+    until("a move", || link.url() != old_url.parse().unwrap()).await;
+    assert_eq!(link.url(), two.url.parse().unwrap());
+}
+
+/// The proxy at a member's new URL hangs after it has worked.
+#[tokio::test]
+async fn requests_leave_a_new_url_while_it_hangs() {
+    let old_url = forwarding_follower(Arc::default(), HeaderMap::new());
+    let mut one = start(1);
+    one.connect(peer(2, &old_url)).await;
+    let link = one.transport.peers().etcd_link(2).unwrap();
+    let uses = |url: &str| link.url() == url.parse().unwrap();
+    let (behind, _) = mock_etcd("3.7.5", false).await;
+    let proxy = Proxy::start(&behind).await;
+    one.transport.set_peers(&[peer(2, &proxy.url)], &[]);
+    until("the new URL", || uses(&proxy.url)).await;
+
+    proxy.stall_after(0);
+    until("the old URL", || uses(&old_url)).await;
+
+    proxy.resume();
+    until("the new URL again", || uses(&proxy.url)).await;
+}
+
+/// A proxy forwards only the paths below `/raft`. A TTL of 0 would make the client give up its lease.
+#[tokio::test]
+async fn a_path_that_is_not_found_is_no_missing_lease() {
+    let url = forwarding_follower(Arc::default(), HeaderMap::new());
+    let mut one = start(1);
+    one.connect(peer(2, &url)).await;
+    let peers = one.transport.peers();
+
+    let renewal = peers.lease_keep_alive(2, 6).await;
+    assert_eq!(renewal.unwrap_err().code(), Code::Unavailable);
+    let request = LeaseTimeToLiveRequest { id: 6, keys: false };
+    let time_to_live = peers.lease_time_to_live(2, request).await;
+    assert_eq!(time_to_live.unwrap_err().code(), Code::Unavailable);
 }
 
 /// A follower that runs stele is forwarding puts when it gets a URL without its HTTP/1.1 proxy.

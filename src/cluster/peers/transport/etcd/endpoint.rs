@@ -23,7 +23,7 @@ use super::call_encoding::{
 };
 use super::link::full;
 use super::releases::TooOld;
-use super::{BodyReader, EtcdStream, codec, header, tunnel};
+use super::{BodyReader, EtcdStream, LEASE_NOT_FOUND, codec, header, tunnel};
 use crate::cluster::peers::transport::delivery::Delivery;
 use crate::cluster::peers::transport::handshake::{self, Handshake, HandshakeRefusal};
 use crate::cluster::peers::transport::lane::{LaneKind, MAX_MESSAGE_BYTES};
@@ -347,7 +347,7 @@ fn malformed() -> Refused {
 }
 
 fn lease_not_found() -> Refused {
-    refused(StatusCode::NOT_FOUND, "lease not found")
+    refused(StatusCode::NOT_FOUND, LEASE_NOT_FOUND)
 }
 
 fn cluster_mismatch() -> Refused {

@@ -9,7 +9,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use http::{Method, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -69,6 +69,28 @@ impl EtcdSession {
         Ok(self)
     }
 
+    /// Checks that the URL leads to the peer, and not to another member or cluster. The probe
+    /// cannot tell, because every member answers it alike.
+    ///
+    /// Only a request for a stream has its receiver checked, but a new stream would replace the
+    /// working one. So this asks for the peer's stream to itself. The peer does not find that
+    /// stream, and any other member refuses the request as misaddressed. Both log a warning.
+    pub(in crate::cluster::peers::transport) async fn check_identity(
+        self,
+    ) -> Result<(), Disconnect> {
+        let mut request = stream_request(&self.link, LaneKind::Fast, self.to);
+        // etcd would take these URLs for those of the stream's reader.
+        request.headers_mut().remove(header::PEER_URLS);
+        let response = ask_for_stream(&self.link, request).await?;
+        let cluster_id = header::id(response.headers(), header::CLUSTER_ID);
+        if response.status() == StatusCode::NOT_FOUND
+            && cluster_id == Some(self.local.settings.cluster_id)
+        {
+            return Ok(());
+        }
+        Err(Disconnect::Failed(refusal_text(response).await))
+    }
+
     pub(in crate::cluster::peers::transport) fn link(&self) -> Arc<EtcdLink> {
         self.link.clone()
     }
@@ -116,11 +138,8 @@ async fn open_stream(
     link: &EtcdLink,
     kind: LaneKind,
 ) -> Result<Option<BodyReader>, Disconnect> {
-    let own_id = local.settings.member_id;
-    let path = format!("/raft/stream/{}/{own_id:x}", codec::stream_name(kind));
-    let opening = link.open(link.request(Method::GET, &path, Body::empty()));
-    let silent = |_| Disconnect::Failed("timed out opening a raft stream".to_owned());
-    let response = timeout(SILENCE_LIMIT, opening).await.map_err(silent)??;
+    let request = stream_request(link, kind, local.settings.member_id);
+    let response = ask_for_stream(link, request).await?;
     let admit = || {
         let admitted = local.releases.admit(to, response.headers());
         admitted.map_err(|TooOld| Disconnect::TooOld)
@@ -135,6 +154,24 @@ async fn open_stream(
             }
             _ => Err(Disconnect::Failed(refusal_text(response).await)),
         },
+    }
+}
+
+/// A request for the stream of the messages to member `reader`.
+fn stream_request(link: &EtcdLink, kind: LaneKind, reader: u64) -> Request<Body> {
+    let path = format!("/raft/stream/{}/{reader:x}", codec::stream_name(kind));
+    link.request(Method::GET, &path, Body::empty())
+}
+
+async fn ask_for_stream(
+    link: &EtcdLink,
+    request: Request<Body>,
+) -> Result<Response<BodyReader>, Disconnect> {
+    match timeout(SILENCE_LIMIT, link.open(request)).await {
+        Ok(response) => Ok(response?),
+        Err(_) => Err(Disconnect::Failed(
+            "timed out opening a raft stream".to_owned(),
+        )),
     }
 }
 

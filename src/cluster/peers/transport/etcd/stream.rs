@@ -96,3 +96,24 @@ impl EtcdStream {
         self.close();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    /// The peer opens a new stream while a forwarded proposal waits in the old one.
+    #[tokio::test]
+    async fn a_chunk_that_was_taken_is_sent_before_the_stream_ends() {
+        // An unordered `select!` would pick its branch at random.
+        for _ in 0..100 {
+            let (stream, body) = EtcdStream::open(LaneKind::Bulk, true, &CancellationToken::new());
+            stream.chunks.send("proposal".into()).await.unwrap();
+            stream.close();
+
+            let sent = body.collect().await.unwrap().to_bytes();
+            assert!(sent.starts_with(b"proposal"), "{sent:?}");
+        }
+    }
+}
