@@ -17,9 +17,11 @@ endif
 reference := $(target)/reference
 # Early patches of etcd, such as those of kubeadm and of public Compose files, and two corrected ones.
 older_etcd := 3.5.0 3.5.9 3.5.21 3.5 3.6.5 3.6 3.7.0
-clients := etcdctl grpcurl tours pages cluster status alerts containers go go35 streams python targets etcd3gw patroni \
-    browser console rust java javascript protoloader erlang generated examples explore coredns \
-    secure-etcdctl secure-go secure-python secure-java secure-etcd3gw secure-patroni secure-browser
+clients := etcdctl grpcurl tours pages cluster status containers go go35 streams python targets etcd3gw patroni \
+    browser javascript protoloader generated examples explore \
+    secure-etcdctl secure-go secure-python secure-etcd3gw secure-patroni secure-browser
+# Each of these takes minutes to build or to run.
+long_clients := console alerts rust java secure-java erlang coredns
 
 # Cargo, with the RocksDB that `make prerequisites` has built.
 cargo := scripts/cargo.sh
@@ -217,7 +219,7 @@ compat-long: $(chosen_server) etcd ## the scripts against a cluster of real etcd
 
 # `timeout` leaves the process group of make, so `setpriv` stops it when make is stopped.
 .PHONY: clients
-clients: $(chosen_server) etcd ## real clients in many languages, the console and the manual's pages; clients='go java' for some
+clients: $(chosen_server) etcd ## real clients in Go, Python and JavaScript, and the manual's pages; clients='go java' for some
 	go=$$(scripts/install-compat.sh); \
 	for client in $(clients); do \
 	    echo "-- $$client"; begun=$$SECONDS; \
@@ -226,6 +228,10 @@ clients: $(chosen_server) etcd ## real clients in many languages, the console an
 	        setpriv --pdeathsig TERM timeout --kill-after 30 900 tests/clients/run.sh $$client; \
 	    echo "-- $$client: $$((SECONDS - begun)) s"; \
 	done
+
+.PHONY: clients-long
+clients-long: clients := $(long_clients)
+clients-long: clients ## the console in a browser, the alerts, CoreDNS, and real clients in Rust, Java and Erlang
 
 .PHONY: differential
 differential: $(chosen_server) etcd ## the same random requests to stele and real etcd; STELE_DIFF_REQUESTS=1000000 for more
@@ -523,7 +529,7 @@ lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts an
 	cargo fmt --check
 	cargo fmt --check --manifest-path tests/clients/rust/Cargo.toml
 	$(cargo) clippy $(cargo_flags) $(incremental) $(test_features) --all-targets -- -D warnings
-	$(cargo) clippy $(cargo_flags) $(incremental) --all-targets -- -D warnings
+	$(cargo) clippy $(cargo_flags) $(incremental) --lib --bins -- -D warnings
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
 	    $(cargo) doc $(cargo_flags) $(test_features) --no-deps --document-private-items
 
