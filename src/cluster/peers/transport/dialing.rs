@@ -17,7 +17,7 @@
 //!
 //! In etcd's protocol the streams stay on their URL, because a new stream would make etcd drop the
 //! proposals that are queued for the old one. Only the requests move to a new URL, once the right
-//! member answers there. They return to the streams' URL whenever a ping fails or times out.
+//! member answers there. If a ping then fails, they move to another URL at which it answers.
 //!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
 //! `is_membership_intact` in Bitnami's image). `docs/reference/log.md` guarantees them.
@@ -385,26 +385,39 @@ impl Dialing {
         loop {
             tokio::time::sleep(PING_PERIOD).await;
             let moved = match link {
-                OwnLink::Etcd(link) if link.url() != *url => Some(link),
+                OwnLink::Etcd(link) if link.url() != *url => Some((link, link.url())),
                 _ => None,
             };
             let Err(status) = self.ping(link).await else {
                 continue;
             };
-            if let Some(moved) = moved {
-                warn!(
-                    member = format!("{:x}", self.remote.id),
-                    url = %moved.url(),
-                    error = status.message(),
-                    "a member's new peer URL has stopped answering; using the old one"
-                );
-                moved.move_to(url.clone());
+            if let Some((link, failed)) = moved {
+                self.leave(link, &failed, url, &status).await;
                 continue;
             }
             // A slow ping is not a failure. HTTP/2 keep-alives, or the heartbeats of etcd's
             // streams, detect a dead peer.
             if status.code() != Code::DeadlineExceeded {
                 return status;
+            }
+        }
+    }
+
+    /// Moves the requests from `failed` to the first other URL at which the peer answers, with the
+    /// streams' URL last. If there is none they stay, because `failed` may recover.
+    async fn leave(&self, link: &EtcdLink, failed: &Url, of_streams: &Url, status: &Status) {
+        let listed = self.urls.borrow().clone();
+        for url in listed.iter().chain([of_streams]) {
+            // Another update may have moved the requests meanwhile.
+            if url != failed && self.find_peer_at(url).await.is_ok() && link.url() == *failed {
+                warn!(
+                    member = format!("{:x}", self.remote.id),
+                    url = %failed,
+                    other_url = %url,
+                    error = status.message(),
+                    "a member's new peer URL has stopped answering; using another one"
+                );
+                return link.move_to(url.clone());
             }
         }
     }

@@ -595,8 +595,7 @@ async fn mock_etcd(release: &'static str, is_known: bool) -> (String, Arc<[Atomi
     let (streams, posts) = (counts.clone(), counts.clone());
     let stream = async move |Path((_kind, reader)): Path<(String, String)>| {
         if reader == "2" {
-            let cluster = [("x-etcd-cluster-id", format!("{CLUSTER:x}"))];
-            return (http::StatusCode::NOT_FOUND, cluster).into_response();
+            return no_stream_to_itself();
         }
         streams[0].fetch_add(1, Ordering::Relaxed);
         let status = [http::StatusCode::NOT_FOUND, http::StatusCode::OK][usize::from(is_known)];
@@ -611,6 +610,12 @@ async fn mock_etcd(release: &'static str, is_known: bool) -> (String, Arc<[Atomi
         .route("/raft/stream/{kind}/{id}", get(stream))
         .route("/raft", post(take));
     (serve_like_etcd(routes, HeaderMap::new()), counts)
+}
+
+/// etcd's response to a request for a stream to itself.
+fn no_stream_to_itself() -> axum::response::Response {
+    let cluster = [("x-etcd-cluster-id", format!("{CLUSTER:x}"))];
+    (http::StatusCode::NOT_FOUND, cluster).into_response()
 }
 
 /// Serves `routes` and etcd's probe, and returns the URL.
@@ -637,7 +642,10 @@ fn stream_item(message: Message) -> Vec<u8> {
 /// A mock of a follower that keeps forwarding proposals with the given index, in etcd's protocol.
 fn forwarding_follower(index: Arc<AtomicU64>, probe_headers: HeaderMap) -> String {
     const HEARTBEAT: u8 = 0;
-    let stream = async move |Path((kind, _caller)): Path<(String, String)>| {
+    let stream = async move |Path((kind, reader)): Path<(String, String)>| {
+        if reader == "2" {
+            return no_stream_to_itself();
+        }
         let items = IntervalStream::new(tokio::time::interval(Duration::from_millis(10)));
         let items = items.map(move |_| {
             if kind == "msgapp" {
@@ -648,7 +656,7 @@ fn forwarding_follower(index: Arc<AtomicU64>, probe_headers: HeaderMap) -> Strin
             Ok(stream_item(proposal))
         });
         let body = axum::body::Body::from_stream(items);
-        ([("x-server-version", "3.7.5")], body)
+        ([("x-server-version", "3.7.5")], body).into_response()
     };
     let routes = axum::Router::new().route("/raft/stream/{kind}/{id}", axum::routing::get(stream));
     serve_like_etcd(routes, probe_headers)
@@ -716,19 +724,33 @@ async fn requests_leave_a_new_url_while_it_hangs() {
     until("the new URL again", || uses(&proxy.url)).await;
 }
 
-/// A proxy forwards only the paths below `/raft`. A TTL of 0 would make the client give up its lease.
+/// The old address has been given to another cluster, and only its open streams still reach the
+/// member. That cluster would answer each renewal with a TTL of 0.
 #[tokio::test]
-async fn a_path_that_is_not_found_is_no_missing_lease() {
-    let url = forwarding_follower(Arc::default(), HeaderMap::new());
+async fn requests_do_not_return_to_an_old_url_that_leads_elsewhere() {
+    let old = Proxy::start(&forwarding_follower(Arc::default(), HeaderMap::new())).await;
     let mut one = start(1);
-    one.connect(peer(2, &url)).await;
-    let peers = one.transport.peers();
+    one.connect(peer(2, &old.url)).await;
+    let link = one.transport.peers().etcd_link(2).unwrap();
+    let new = Proxy::start(&mock_etcd("3.7.5", false).await.0).await;
+    one.transport.set_peers(&[peer(2, &new.url)], &[]);
+    until("the new URL", || link.url() == new.url.parse().unwrap()).await;
 
-    let renewal = peers.lease_keep_alive(2, 6).await;
-    assert_eq!(renewal.unwrap_err().code(), Code::Unavailable);
-    let request = LeaseTimeToLiveRequest { id: 6, keys: false };
-    let time_to_live = peers.lease_time_to_live(2, request).await;
-    assert_eq!(time_to_live.unwrap_err().code(), Code::Unavailable);
+    let checks = Arc::new(AtomicUsize::new(0));
+    let counted = checks.clone();
+    let refuse = async move || {
+        counted.fetch_add(1, Ordering::Relaxed);
+        http::StatusCode::PRECONDITION_FAILED
+    };
+    let other_cluster = axum::Router::new().fallback(refuse);
+    old.redirect(&serve_like_etcd(other_cluster, HeaderMap::new()));
+    new.stall_after(0);
+
+    until("two checks of the old URL", || {
+        assert_eq!(link.url(), new.url.parse().unwrap());
+        checks.load(Ordering::Relaxed) >= 2
+    })
+    .await;
 }
 
 /// A follower that runs stele is forwarding puts when it gets a URL without its HTTP/1.1 proxy.
@@ -1061,6 +1083,8 @@ async fn socket_files_are_dialed_too() {
 /// A TCP proxy that can stall.
 struct Proxy {
     url: String,
+    /// Where new connections go.
+    to: Arc<parking_lot::Mutex<SocketAddr>>,
     stall: Arc<Stall>,
 }
 
@@ -1072,7 +1096,7 @@ struct Stall {
 
 impl Proxy {
     async fn start(to: &str) -> Proxy {
-        let to: SocketAddr = to.strip_prefix("http://").unwrap().parse().unwrap();
+        let to = Arc::new(parking_lot::Mutex::new(address_of(to)));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let stall = Arc::new(Stall {
@@ -1080,16 +1104,22 @@ impl Proxy {
             has_begun: AtomicBool::new(false),
         });
         let shared = stall.clone();
+        let target = to.clone();
         tokio::spawn(async move {
             while let Ok((from, _)) = listener.accept().await {
-                let to = TcpStream::connect(to).await.unwrap();
+                let address = *target.lock();
+                let to = TcpStream::connect(address).await.unwrap();
                 let (read_from, write_from) = from.into_split();
                 let (read_to, write_to) = to.into_split();
                 tokio::spawn(pass_on(read_from, write_to, shared.clone()));
                 tokio::spawn(pass_on(read_to, write_from, shared.clone()));
             }
         });
-        Proxy { url, stall }
+        Proxy { url, to, stall }
+    }
+
+    fn redirect(&self, to: &str) {
+        *self.to.lock() = address_of(to);
     }
 
     fn stall_after(&self, bytes: usize) {
@@ -1103,6 +1133,10 @@ impl Proxy {
     fn resume(&self) {
         self.stall_after(usize::MAX);
     }
+}
+
+fn address_of(url: &str) -> SocketAddr {
+    url.strip_prefix("http://").unwrap().parse().unwrap()
 }
 
 async fn pass_on(

@@ -22,7 +22,7 @@ use super::call_encoding::{
     VersionJson, members_from_json, to_json,
 };
 use super::link::{full, refusal_text};
-use super::{EtcdLink, LEASE_NOT_FOUND, codec, header, is_forced};
+use super::{EtcdLink, codec, header, is_forced};
 use crate::cluster::peers::transport::lane::LaneKind;
 use crate::proto::etcdserverpb::{
     HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest,
@@ -58,7 +58,7 @@ impl EtcdLink {
     ) -> Result<i64, Status> {
         let request = self.request(Method::POST, "/leases", full(request.encode_to_vec()));
         let response = self.call_in_turn(request).await?;
-        if is_lease_missing(&response) {
+        if response.status() == StatusCode::NOT_FOUND {
             return Ok(0);
         }
         Ok(LeaseKeepAliveResponse::decode(accepted(response)?)
@@ -74,7 +74,7 @@ impl EtcdLink {
         let response = self
             .call_in_turn(self.request(Method::POST, "/leases/internal", body))
             .await?;
-        if is_lease_missing(&response) {
+        if response.status() == StatusCode::NOT_FOUND {
             return Ok(LeaseTimeToLiveResponse {
                 id: request.id,
                 ttl: -1,
@@ -166,12 +166,6 @@ impl EtcdLink {
             .expect("the semaphore is never closed");
         self.call(request).await
     }
-}
-
-/// The status alone cannot tell, because a proxy sends it too for a path that it does not forward.
-fn is_lease_missing(response: &Response<Bytes>) -> bool {
-    response.status() == StatusCode::NOT_FOUND
-        && response.body().starts_with(LEASE_NOT_FOUND.as_bytes())
 }
 
 /// The body of a successful response.

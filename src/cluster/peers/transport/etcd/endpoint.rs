@@ -23,7 +23,7 @@ use super::call_encoding::{
 };
 use super::link::full;
 use super::releases::TooOld;
-use super::{BodyReader, EtcdStream, LEASE_NOT_FOUND, codec, header, tunnel};
+use super::{BodyReader, EtcdStream, codec, header, tunnel};
 use crate::cluster::peers::transport::delivery::Delivery;
 use crate::cluster::peers::transport::handshake::{self, Handshake, HandshakeRefusal};
 use crate::cluster::peers::transport::lane::{LaneKind, MAX_MESSAGE_BYTES};
@@ -185,14 +185,13 @@ fn admit_sender(peers: &PeerService, headers: &HeaderMap) -> Result<u64, Refused
 }
 
 fn open_stream(peers: &PeerService, headers: &HeaderMap, kind: LaneKind, from: &str) -> Served {
-    let from = admit(
-        peers,
-        headers,
-        u64::from_str_radix(from, 16).ok(),
-        StatusCode::GONE,
-    )?;
-    let remote = peers.group.remote(from);
-    let remote = remote.ok_or_else(|| refused(StatusCode::NOT_FOUND, "error sender not found"))?;
+    let from = u64::from_str_radix(from, 16).ok();
+    // This is how a peer checks a new URL (`EtcdSession::check_identity`), so it is not logged.
+    if from == Some(peers.group.local.settings.member_id) {
+        return Err(sender_not_found());
+    }
+    let from = admit(peers, headers, from, StatusCode::GONE)?;
+    let remote = peers.group.remote(from).ok_or_else(sender_not_found)?;
     let is_of_etcd = !headers.contains_key(header::STELE);
     let (stream, body) = EtcdStream::open(kind, is_of_etcd, &remote.closing);
     remote
@@ -346,8 +345,12 @@ fn malformed() -> Refused {
     refused(StatusCode::BAD_REQUEST, "error unmarshalling request")
 }
 
+fn sender_not_found() -> Refused {
+    refused(StatusCode::NOT_FOUND, "error sender not found")
+}
+
 fn lease_not_found() -> Refused {
-    refused(StatusCode::NOT_FOUND, LEASE_NOT_FOUND)
+    refused(StatusCode::NOT_FOUND, "lease not found")
 }
 
 fn cluster_mismatch() -> Refused {

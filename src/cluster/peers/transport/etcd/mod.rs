@@ -60,9 +60,6 @@ pub(super) use withholding::{Withheld, withhold};
 /// etcd gives up on a stream or a request after this much silence, and so do we.
 const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 
-/// The text of the response for a lease that does not exist.
-const LEASE_NOT_FOUND: &str = "lease not found";
-
 /// The names of the headers. Ids are hexadecimal.
 mod header {
     pub(super) const CLUSTER_ID: &str = "x-etcd-cluster-id";

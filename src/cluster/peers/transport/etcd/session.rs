@@ -74,7 +74,8 @@ impl EtcdSession {
     ///
     /// Only a request for a stream has its receiver checked, but a new stream would replace the
     /// working one. So this asks for the peer's stream to itself. The peer does not find that
-    /// stream, and any other member refuses the request as misaddressed. Both log a warning.
+    /// stream, for which etcd logs a warning. Another member refuses the request as misaddressed,
+    /// unless it runs etcd and has not heard of the peer yet.
     pub(in crate::cluster::peers::transport) async fn check_identity(
         self,
     ) -> Result<(), Disconnect> {
