@@ -17,7 +17,7 @@
 //!
 //! In etcd's protocol the streams stay on their URL, because a new stream would make etcd drop the
 //! proposals that are queued for the old one. Only the requests move to a new URL, once the right
-//! member answers there. If a ping then fails, they move to another URL at which it answers.
+//! member answers there. If a ping then fails, they try its other new URLs.
 //!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
 //! `is_membership_intact` in Bitnami's image). `docs/reference/log.md` guarantees them.
@@ -51,8 +51,12 @@ const LAST_PAUSE: Duration = Duration::from_millis(500);
 /// Backoff after a peer has reported that this member was removed, or has turned out too old.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
-/// The longest pause between attempts to replace a working connection. Each attempt may add a line
-/// to the log of the peer or of a proxy.
+/// The longest pause between attempts at a peer's new URL. An operator may retire the old URL as soon
+/// as the new one works, and lease renewals must follow before short leases end.
+const LAST_FOLLOW_PAUSE: Duration = Duration::from_secs(1);
+
+/// The longest pause between attempts to replace HTTP/1.1 with gRPC. Each attempt may add a line to
+/// the log of a proxy.
 const LAST_UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 
 /// Members never start at the same moment. For this long, a peer that has not answered yet causes no
@@ -227,15 +231,15 @@ impl Dialing {
         }
     }
 
-    /// Whenever the requests of `link` go to none of `urls`, moves them to the first that answers.
+    /// If the requests of `link` go to none of `urls`, moves them to the first that answers.
     async fn move_requests(&self, urls: &[Url], link: &EtcdLink) -> Infallible {
-        loop {
-            link.until_outside(urls).await;
+        if !urls.contains(&link.url()) {
             let (url, ()) = self.follow(urls, |url| self.find_peer_at(url)).await;
             let member = format!("{:x}", self.remote.id);
             info!(member, %url, "sending requests to a member's new peer URL");
             link.move_to(url);
         }
+        pending().await
     }
 
     async fn find_peer_at(&self, url: &Url) -> Result<(), Disconnect> {
@@ -268,7 +272,7 @@ impl Dialing {
                 }
             }
             tokio::time::sleep(pause).await;
-            pause = (2 * pause).min(LAST_UPGRADE_PAUSE);
+            pause = (2 * pause).min(LAST_FOLLOW_PAUSE);
         }
     }
 
@@ -392,7 +396,7 @@ impl Dialing {
                 continue;
             };
             if let Some((link, failed)) = moved {
-                self.leave(link, &failed, url, &status).await;
+                self.leave(link, &failed, &status).await;
                 continue;
             }
             // A slow ping is not a failure. HTTP/2 keep-alives, or the heartbeats of etcd's
@@ -403,11 +407,11 @@ impl Dialing {
         }
     }
 
-    /// Moves the requests from `failed` to the first other URL at which the peer answers, with the
-    /// streams' URL last. If there is none they stay, because `failed` may recover.
-    async fn leave(&self, link: &EtcdLink, failed: &Url, of_streams: &Url, status: &Status) {
+    /// Moves the requests from `failed` to the first other listed URL at which the peer answers. If
+    /// there is none they stay, as in etcd: the old URL may be retired at any moment.
+    async fn leave(&self, link: &EtcdLink, failed: &Url, status: &Status) {
         let listed = self.urls.borrow().clone();
-        for url in listed.iter().chain([of_streams]) {
+        for url in &listed {
             // Another update may have moved the requests meanwhile.
             if url != failed && self.find_peer_at(url).await.is_ok() && link.url() == *failed {
                 warn!(

@@ -595,7 +595,8 @@ async fn mock_etcd(release: &'static str, is_known: bool) -> (String, Arc<[Atomi
     let (streams, posts) = (counts.clone(), counts.clone());
     let stream = async move |Path((_kind, reader)): Path<(String, String)>| {
         if reader == "2" {
-            return no_stream_to_itself();
+            let cluster = [("x-etcd-cluster-id", format!("{CLUSTER:x}"))];
+            return (http::StatusCode::NOT_FOUND, cluster).into_response();
         }
         streams[0].fetch_add(1, Ordering::Relaxed);
         let status = [http::StatusCode::NOT_FOUND, http::StatusCode::OK][usize::from(is_known)];
@@ -610,12 +611,6 @@ async fn mock_etcd(release: &'static str, is_known: bool) -> (String, Arc<[Atomi
         .route("/raft/stream/{kind}/{id}", get(stream))
         .route("/raft", post(take));
     (serve_like_etcd(routes, HeaderMap::new()), counts)
-}
-
-/// etcd's response to a request for a stream to itself.
-fn no_stream_to_itself() -> axum::response::Response {
-    let cluster = [("x-etcd-cluster-id", format!("{CLUSTER:x}"))];
-    (http::StatusCode::NOT_FOUND, cluster).into_response()
 }
 
 /// Serves `routes` and etcd's probe, and returns the URL.
@@ -642,10 +637,7 @@ fn stream_item(message: Message) -> Vec<u8> {
 /// A mock of a follower that keeps forwarding proposals with the given index, in etcd's protocol.
 fn forwarding_follower(index: Arc<AtomicU64>, probe_headers: HeaderMap) -> String {
     const HEARTBEAT: u8 = 0;
-    let stream = async move |Path((kind, reader)): Path<(String, String)>| {
-        if reader == "2" {
-            return no_stream_to_itself();
-        }
+    let stream = async move |Path((kind, _caller)): Path<(String, String)>| {
         let items = IntervalStream::new(tokio::time::interval(Duration::from_millis(10)));
         let items = items.map(move |_| {
             if kind == "msgapp" {
@@ -656,7 +648,7 @@ fn forwarding_follower(index: Arc<AtomicU64>, probe_headers: HeaderMap) -> Strin
             Ok(stream_item(proposal))
         });
         let body = axum::body::Body::from_stream(items);
-        ([("x-server-version", "3.7.5")], body).into_response()
+        ([("x-server-version", "3.7.5")], body)
     };
     let routes = axum::Router::new().route("/raft/stream/{kind}/{id}", axum::routing::get(stream));
     serve_like_etcd(routes, probe_headers)
@@ -704,53 +696,24 @@ async fn requests_move_only_to_a_url_of_the_right_member() {
     assert_eq!(link.url(), two.url.parse().unwrap());
 }
 
-/// The proxy at a member's new URL hangs after it has worked.
+/// The proxy at a member's first new URL hangs after it has worked. The second URL is a mistake.
 #[tokio::test]
-async fn requests_leave_a_new_url_while_it_hangs() {
+async fn requests_leave_a_new_url_that_hangs_for_another_of_the_member() {
     let old_url = forwarding_follower(Arc::default(), HeaderMap::new());
     let mut one = start(1);
     one.connect(peer(2, &old_url)).await;
     let link = one.transport.peers().etcd_link(2).unwrap();
-    let uses = |url: &str| link.url() == url.parse().unwrap();
-    let (behind, _) = mock_etcd("3.7.5", false).await;
-    let proxy = Proxy::start(&behind).await;
-    one.transport.set_peers(&[peer(2, &proxy.url)], &[]);
-    until("the new URL", || uses(&proxy.url)).await;
+    let (direct, _) = mock_etcd("3.7.5", false).await;
+    let proxy = Proxy::start(&direct).await;
+    let other_member = start(3);
+    let urls = vec![proxy.url.clone(), other_member.url.clone(), direct.clone()];
+    one.transport.set_peers(&[Peer { id: 2, urls }], &[]);
+    let first: Url = proxy.url.parse().unwrap();
+    until("the first URL", || link.url() == first).await;
 
     proxy.stall_after(0);
-    until("the old URL", || uses(&old_url)).await;
-
-    proxy.resume();
-    until("the new URL again", || uses(&proxy.url)).await;
-}
-
-/// The old address has been given to another cluster, and only its open streams still reach the
-/// member. That cluster would answer each renewal with a TTL of 0.
-#[tokio::test]
-async fn requests_do_not_return_to_an_old_url_that_leads_elsewhere() {
-    let old = Proxy::start(&forwarding_follower(Arc::default(), HeaderMap::new())).await;
-    let mut one = start(1);
-    one.connect(peer(2, &old.url)).await;
-    let link = one.transport.peers().etcd_link(2).unwrap();
-    let new = Proxy::start(&mock_etcd("3.7.5", false).await.0).await;
-    one.transport.set_peers(&[peer(2, &new.url)], &[]);
-    until("the new URL", || link.url() == new.url.parse().unwrap()).await;
-
-    let checks = Arc::new(AtomicUsize::new(0));
-    let counted = checks.clone();
-    let refuse = async move || {
-        counted.fetch_add(1, Ordering::Relaxed);
-        http::StatusCode::PRECONDITION_FAILED
-    };
-    let other_cluster = axum::Router::new().fallback(refuse);
-    old.redirect(&serve_like_etcd(other_cluster, HeaderMap::new()));
-    new.stall_after(0);
-
-    until("two checks of the old URL", || {
-        assert_eq!(link.url(), new.url.parse().unwrap());
-        checks.load(Ordering::Relaxed) >= 2
-    })
-    .await;
+    until("another URL", || link.url() != first).await;
+    assert_eq!(link.url(), direct.parse().unwrap());
 }
 
 /// A follower that runs stele is forwarding puts when it gets a URL without its HTTP/1.1 proxy.
@@ -1083,8 +1046,6 @@ async fn socket_files_are_dialed_too() {
 /// A TCP proxy that can stall.
 struct Proxy {
     url: String,
-    /// Where new connections go.
-    to: Arc<parking_lot::Mutex<SocketAddr>>,
     stall: Arc<Stall>,
 }
 
@@ -1096,7 +1057,7 @@ struct Stall {
 
 impl Proxy {
     async fn start(to: &str) -> Proxy {
-        let to = Arc::new(parking_lot::Mutex::new(address_of(to)));
+        let to: SocketAddr = to.strip_prefix("http://").unwrap().parse().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let stall = Arc::new(Stall {
@@ -1104,22 +1065,16 @@ impl Proxy {
             has_begun: AtomicBool::new(false),
         });
         let shared = stall.clone();
-        let target = to.clone();
         tokio::spawn(async move {
             while let Ok((from, _)) = listener.accept().await {
-                let address = *target.lock();
-                let to = TcpStream::connect(address).await.unwrap();
+                let to = TcpStream::connect(to).await.unwrap();
                 let (read_from, write_from) = from.into_split();
                 let (read_to, write_to) = to.into_split();
                 tokio::spawn(pass_on(read_from, write_to, shared.clone()));
                 tokio::spawn(pass_on(read_to, write_from, shared.clone()));
             }
         });
-        Proxy { url, to, stall }
-    }
-
-    fn redirect(&self, to: &str) {
-        *self.to.lock() = address_of(to);
+        Proxy { url, stall }
     }
 
     fn stall_after(&self, bytes: usize) {
@@ -1133,10 +1088,6 @@ impl Proxy {
     fn resume(&self) {
         self.stall_after(usize::MAX);
     }
-}
-
-fn address_of(url: &str) -> SocketAddr {
-    url.strip_prefix("http://").unwrap().parse().unwrap()
 }
 
 async fn pass_on(

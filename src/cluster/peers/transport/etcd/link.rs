@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response};
 use http_body_util::Full;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -32,7 +32,7 @@ const MAX_RESPONSE_BYTES: usize = 100 << 20;
 
 /// Sends requests to a peer. Each carries the headers that identify both sides.
 pub(crate) struct EtcdLink {
-    pool: watch::Sender<Arc<Pool>>,
+    pool: Mutex<Arc<Pool>>,
     dialer: Dialer,
     headers: HeaderMap,
     /// The headers of stele's own calls.
@@ -74,7 +74,7 @@ impl EtcdLink {
 
     pub(super) fn with_headers(dialer: Dialer, url: Url, headers: HeaderMap) -> EtcdLink {
         EtcdLink {
-            pool: watch::Sender::new(Pool::new(url)),
+            pool: Mutex::new(Pool::new(url)),
             dialer,
             headers,
             handshake: HeaderMap::new(),
@@ -84,25 +84,18 @@ impl EtcdLink {
     }
 
     pub(in crate::cluster::peers::transport) fn url(&self) -> Url {
-        self.pool.borrow().url.clone()
+        self.pool.lock().url.clone()
     }
 
     /// Sends all later requests to `url`. Open streams and requests in flight continue.
     pub(in crate::cluster::peers::transport) fn move_to(&self, url: Url) {
-        self.pool.send_replace(Pool::new(url));
-    }
-
-    /// Resolves once the requests go to a URL that is not among `urls`.
-    pub(in crate::cluster::peers::transport) async fn until_outside(&self, urls: &[Url]) {
-        let mut pools = self.pool.subscribe();
-        // `self` owns the channel's sender, so this cannot fail.
-        let _ = pools.wait_for(|pool| !urls.contains(&pool.url)).await;
+        *self.pool.lock() = Pool::new(url);
     }
 
     /// Opens a connection for the next request. A failure is a `DialError` rather than a request's
     /// `Status`, so it tells why the peer cannot be reached.
     pub(super) async fn connect(&self) -> Result<(), DialError> {
-        let pool = self.pool.borrow().clone();
+        let pool = self.pool.lock().clone();
         pool.put(self.dialer.dial_http1(&pool.url).await?);
         Ok(())
     }
@@ -117,7 +110,7 @@ impl EtcdLink {
 
     /// Sends a request and reads its whole response. The caller must set a timeout.
     pub(super) async fn call(&self, request: Request<Body>) -> Result<Response<Bytes>, Status> {
-        let pool = self.pool.borrow().clone();
+        let pool = self.pool.lock().clone();
         let mut connection = pool.take(&self.dialer).await?;
         let (head, body) = connection.send(request).await.map_err(broken)?.into_parts();
         let body = BodyReader::new(body).until_end(MAX_RESPONSE_BYTES).await?;
@@ -131,7 +124,7 @@ impl EtcdLink {
         &self,
         request: Request<Body>,
     ) -> Result<Response<BodyReader>, Status> {
-        let pool = self.pool.borrow().clone();
+        let pool = self.pool.lock().clone();
         let mut connection = pool.take(&self.dialer).await?;
         let response = connection.send(request).await.map_err(broken)?;
         Ok(response.map(BodyReader::new))
