@@ -1,6 +1,6 @@
 # Images for both architectures, with an SBOM and provenance:
 #
-#   IMAGE=registry.example/stele TAG=3.7.4_stele0.7.0 docker buildx bake -f docker/bake.hcl --push
+#   IMAGE=registry.example/stele TAG=3.7.5_stele0.8.0 docker buildx bake -f docker/bake.hcl --push
 variable "IMAGE" {
   default = "stele"
 }

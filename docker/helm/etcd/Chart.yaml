@@ -4,5 +4,5 @@ name: etcd
 description: One member or a cluster of stele, a drop-in replacement for etcd
 type: application
 version: 0.7.0
-appVersion: "3.7.4"
+appVersion: "3.7.5"
 kubeVersion: ">=1.27.0-0"

@@ -71,7 +71,7 @@ pub use services::{renew_as_leader, renew_in_order};
 use slow_calls::SlowCalls;
 
 /// The etcd version that we report. Clients enable features based on it (CLI-5, CLI-18).
-pub const SERVER_VERSION: &str = "3.7.4";
+pub const SERVER_VERSION: &str = "3.7.5";
 
 pub(crate) use crate::formats::snapshot::STORAGE_VERSION;
 

@@ -362,6 +362,6 @@ mod tests {
         let names = text.lines().filter_map(|line| line.split(": ").next());
         let expected = "etcd Version, Git SHA, Go Version, Go OS/Arch, stele Version";
         assert_eq!(Vec::from_iter(names).join(", "), expected);
-        assert!(text.starts_with("etcd Version: 3.7.4\n"));
+        assert!(text.starts_with("etcd Version: 3.7.5\n"));
     }
 }
