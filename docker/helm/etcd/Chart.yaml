@@ -3,6 +3,6 @@ apiVersion: v2
 name: etcd
 description: One member or a cluster of stele, a drop-in replacement for etcd
 type: application
-version: 0.7.0
+version: 0.8.0
 appVersion: "3.7.5"
 kubeVersion: ">=1.27.0-0"
