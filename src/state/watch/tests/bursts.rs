@@ -142,6 +142,16 @@ fn no_event_passes_progress() {
     ]);
 }
 
+/// The client cancels while its events are still queued. etcd would send them without `prev_kv`.
+#[test]
+fn events_before_a_cancellation_keep_their_previous_values() {
+    let (script, hub, handle, mut responses) = start_bursts(&["a"]);
+    script.put(&hub, "a");
+    script.put(&hub, "a");
+    handle.cancel(0);
+    responses.expect(&["0 events @3: 2/a/Put 3/a/Put+prev", "0 Canceled @3"]);
+}
+
 #[test]
 fn a_new_watcher_joins_no_response_of_a_cancelled_one_with_its_id() {
     let (script, hub, handle, mut responses) = start_bursts(&[]);
