@@ -27,8 +27,10 @@ fn a_make_target_runs_each_ignored_test() {
 #[test]
 fn a_make_target_runs_each_suite_of_clients() {
     let makefile = include_str!("../../Makefile").replace("\\\n", " ");
-    let list = makefile.lines().find(|line| line.starts_with("clients :="));
-    let listed = Vec::from_iter(list.unwrap().split_whitespace());
+    let lists = makefile
+        .lines()
+        .filter(|line| line.starts_with("clients :=") || line.starts_with("long_clients :="));
+    let listed = Vec::from_iter(lists.flat_map(str::split_whitespace));
 
     let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients");
     for folder in entries(&clients) {
