@@ -138,13 +138,15 @@ fn is_path(text: &str) -> bool {
     text.contains('/') && FOLDERS.contains(&folder) && text.chars().all(is_plain)
 }
 
-/// Each client version in the table must appear in the file that its row links to.
+/// Each client version in the table must appear in the file below `tests` that its row links to.
 #[test]
 fn the_page_of_clients_has_the_pinned_versions() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/use");
-    let page = fs::read_to_string(root.join("clients.md")).expect("the page is there");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/internals");
+    let page = fs::read_to_string(root.join("suites.md")).expect("the page is there");
+    let section = page.lines().skip_while(|line| *line != "## Clients");
+    let section = section.skip(1).take_while(|line| !line.starts_with("## "));
     let mut checked = 0;
-    for row in page.lines().filter(|line| line.contains("](../../tests/")) {
+    for row in section.filter(|line| line.starts_with("| [") && line.contains("](../../tests/")) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let [_, client, version, ..] = cells[..] else {
             continue;
