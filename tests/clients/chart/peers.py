@@ -125,6 +125,24 @@ def upgrade_plain_release(release: Release) -> None:
         release.check(3)
 
 
+def go_back_with_tls(release: Release) -> None:
+    """A new release goes to the chart and the image of 0.7.0, with the values of upgrade.md."""
+    release.install(3)
+    release.check(3)
+    values = [
+        "auth.peer.secureTransport=true",
+        "auth.peer.enableAuthentication=true",
+        f"auth.peer.existingSecret={NAME}-peer-tls",
+        "extraEnvVars[0].name=ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION",
+    ]
+    options = settings("replicaCount=3", "image.tag=plain", NO_DELAY, *values)
+    options.append("--set-string=extraEnvVars[0].value=true")
+    with Outsider(release).writing(3):
+        release.step("helm upgrade to 0.7.0")
+        release.helm("upgrade", "db", release.plain_chart, "--reset-values", *options)
+        release.check(3)
+
+
 def move_to_tls(release: Release) -> None:
     install_plain(release, 3)
     with Outsider(release).writing(3):
