@@ -335,6 +335,7 @@ def claim_shared_folder(release: Release) -> None:
 SCENARIOS: dict[str, Callable[[Release], None]] = {
     "move-to-tls": peers.move_to_tls,
     "upgrade-plain": peers.upgrade_plain_release,
+    "back-with-tls": peers.go_back_with_tls,
     "helm": scale_with_helm,
     "helm-auto": lambda release: scale_with_helm(release, AUTO),
     CACHED_NAMESPACE: restart_behind_cache,
