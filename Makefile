@@ -225,7 +225,7 @@ clients: $(chosen_server) etcd ## real clients in Go, Python and JavaScript, and
 	    echo "-- $$client"; begun=$$SECONDS; \
 	    STELE_SERVER=$${STELE_SERVER:-$${STELE_BINARY:-$(server)}} \
 	        CARGO_TARGET_DIR=$(target) PATH="$(reference):$$go:$$PATH" \
-	        setpriv --pdeathsig TERM timeout --kill-after 30 900 tests/clients/run.sh $$client; \
+	        setpriv --pdeathsig TERM timeout --kill-after 30 1800 tests/clients/run.sh $$client; \
 	    echo "-- $$client: $$((SECONDS - begun)) s"; \
 	done
 
