@@ -222,7 +222,7 @@ impl Names {
         });
         lines.extend(claims.map(|(claim, holds)| format!("{claim}: {holds}")));
         let own_id = self.member_id.to_string();
-        // Go's protobuf library puts one or two spaces between fields, depending on a hash of the binary.
+        // Go's protobuf library puts one or two spaces between fields, depending on the build.
         let anonymous =
             |error: &String| error.trim_end().replace("  ", " ").replace(&own_id, "self");
         let mut errors = labelled("error:", status.errors.iter().map(anonymous));
