@@ -22,6 +22,8 @@ clients := etcdctl grpcurl tours pages cluster status containers go go35 streams
     secure-etcdctl secure-go secure-python secure-etcd3gw secure-patroni secure-browser
 # Each of these takes minutes to build or to run.
 long_clients := console alerts rust java secure-java erlang coredns
+# Stops a suite of clients that hangs.
+client_seconds := 900
 
 # Cargo, with the RocksDB that `make prerequisites` has built.
 cargo := scripts/cargo.sh
@@ -225,12 +227,13 @@ clients: $(chosen_server) etcd ## real clients in Go, Python and JavaScript, and
 	    echo "-- $$client"; begun=$$SECONDS; \
 	    STELE_SERVER=$${STELE_SERVER:-$${STELE_BINARY:-$(server)}} \
 	        CARGO_TARGET_DIR=$(target) PATH="$(reference):$$go:$$PATH" \
-	        setpriv --pdeathsig TERM timeout --kill-after 30 1800 tests/clients/run.sh $$client; \
+	        setpriv --pdeathsig TERM timeout --kill-after 30 $(client_seconds) tests/clients/run.sh $$client; \
 	    echo "-- $$client: $$((SECONDS - begun)) s"; \
 	done
 
 .PHONY: clients-long
 clients-long: clients := $(long_clients)
+clients-long: client_seconds := 1800
 clients-long: clients ## the console in a browser, the alerts, CoreDNS, and real clients in Rust, Java and Erlang
 
 .PHONY: differential
