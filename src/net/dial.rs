@@ -97,6 +97,11 @@ impl Http1Link {
     pub(crate) fn is_closed(&self) -> bool {
         self.requests.is_closed()
     }
+
+    /// Whether the server has kept the connection open after its last response.
+    pub(crate) async fn is_reusable(&mut self) -> bool {
+        self.requests.ready().await.is_ok()
+    }
 }
 
 pub(crate) trait SendableBody:

@@ -34,7 +34,8 @@ use crate::cluster::consensus::{Events, inbox};
 use crate::net::listener::{self, Listener, PortServices, SocketOptions};
 use crate::net::tls::{self, ClientAuth, KeyPair, Trust, Version};
 use crate::proto::etcdserverpb::{
-    HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Member,
+    HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, Member,
 };
 use crate::proto::peer::{PingRequest, RaftFrame, RaftMessage, VersionResponse};
 
@@ -714,6 +715,60 @@ async fn requests_leave_a_new_url_that_hangs_for_another_of_the_member() {
     proxy.stall_after(0);
     until("another URL", || link.url() != first).await;
     assert_eq!(link.url(), direct.parse().unwrap());
+}
+
+/// A mock of etcd behind a proxy that sends the header `Connection: {connection}`. Its cluster has
+/// only lease 5, and no learner.
+fn leader_of_cluster(cluster_id: Arc<AtomicU64>, connection: &'static str) -> String {
+    use axum::routing::{get, post};
+    let members = async move || {
+        let cluster_id = format!("{:x}", cluster_id.load(Ordering::Relaxed));
+        ([("x-etcd-cluster-id", cluster_id)], "[]")
+    };
+    let renew = async move |request: bytes::Bytes| {
+        let LeaseKeepAliveRequest { id } = prost::Message::decode(request).unwrap();
+        if id != 5 {
+            return http::StatusCode::NOT_FOUND.into_response();
+        }
+        let (header, ttl) = (None, 60);
+        let response = LeaseKeepAliveResponse { header, id, ttl };
+        ([("connection", connection)], response.encode_to_vec()).into_response()
+    };
+    let no_stream = async || (http::StatusCode::NOT_FOUND, [("x-server-version", "3.7.5")]);
+    let routes = axum::Router::new()
+        .route("/raft/stream/{kind}/{id}", get(no_stream))
+        .route("/members", get(members))
+        .route("/leases", post(renew));
+    serve_like_etcd(routes, HeaderMap::new())
+}
+
+/// The proxy at the leader's URL is pointed at a restored copy of the cluster, and back again. The
+/// copy must neither end a lease that it lacks, nor seem to renew one that it has.
+#[tokio::test]
+async fn answers_of_another_cluster_at_the_leaders_url_do_not_count() {
+    for connection in ["keep-alive", "close"] {
+        let cluster_id = Arc::new(AtomicU64::new(CLUSTER));
+        let url = leader_of_cluster(cluster_id.clone(), connection);
+        let mut one = start(1);
+        one.connect(peer(2, &url)).await;
+        let peers = one.transport.peers();
+        assert_eq!(peers.renew_leases(2, &[5, 6]).await.unwrap(), [60, 0]);
+
+        cluster_id.store(CLUSTER + 1, Ordering::Relaxed);
+        let question = LeaseTimeToLiveRequest { id: 6, keys: false };
+        for refused in [
+            peers.lease_keep_alive(2, 5).await.unwrap_err(),
+            peers.lease_keep_alive(2, 6).await.unwrap_err(),
+            peers.lease_time_to_live(2, question).await.unwrap_err(),
+            peers.member_promote(2, 3, None).await.unwrap_err(),
+        ] {
+            assert_eq!(refused.code(), Code::Unavailable);
+            assert!(refused.message().ends_with("to this cluster"), "{refused}");
+        }
+
+        cluster_id.store(CLUSTER, Ordering::Relaxed);
+        assert_eq!(peers.renew_leases(2, &[5, 6]).await.unwrap(), [60, 0]);
+    }
 }
 
 /// A follower that runs stele is forwarding puts when it gets a URL without its HTTP/1.1 proxy.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use http::header::AUTHORIZATION;
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message as _;
@@ -57,7 +57,7 @@ impl EtcdLink {
         request: LeaseKeepAliveRequest,
     ) -> Result<i64, Status> {
         let request = self.request(Method::POST, "/leases", full(request.encode_to_vec()));
-        let response = self.call_in_turn(request).await?;
+        let response = self.call_own_cluster(request).await?;
         if response.status() == StatusCode::NOT_FOUND {
             return Ok(0);
         }
@@ -72,7 +72,7 @@ impl EtcdLink {
     ) -> Result<LeaseTimeToLiveResponse, Status> {
         let body = full(TimeToLiveQuestion { request }.encode_to_vec());
         let response = self
-            .call_in_turn(self.request(Method::POST, "/leases/internal", body))
+            .call_own_cluster(self.request(Method::POST, "/leases/internal", body))
             .await?;
         if response.status() == StatusCode::NOT_FOUND {
             return Ok(LeaseTimeToLiveResponse {
@@ -99,7 +99,7 @@ impl EtcdLink {
         if let Some(token) = token.and_then(|token| HeaderValue::try_from(token).ok()) {
             request.headers_mut().insert(AUTHORIZATION, token);
         }
-        let response = self.call_in_turn(request).await?;
+        let response = self.call_own_cluster(request).await?;
         match response.status() {
             StatusCode::NOT_FOUND => Err(Status::not_found("etcdserver: member not found")),
             StatusCode::PRECONDITION_FAILED => {
@@ -118,7 +118,7 @@ impl EtcdLink {
     ) -> Result<HashKvResponse, Status> {
         let body = full(to_json(&RevisionJson { revision }));
         let response = self
-            .call_in_turn(self.request(Method::GET, "/members/hashkv", body))
+            .call_own_cluster(self.request(Method::GET, "/members/hashkv", body))
             .await?;
         let json: HashJson = serde_json::from_slice(&accepted(response)?).map_err(unreadable)?;
         Ok(json.into())
@@ -128,7 +128,7 @@ impl EtcdLink {
         &self,
     ) -> Result<VersionResponse, Status> {
         let response = self
-            .call_in_turn(self.request(Method::GET, "/version", Body::empty()))
+            .call_own_cluster(self.request(Method::GET, "/version", Body::empty()))
             .await?;
         let json: VersionJson = serde_json::from_slice(&accepted(response)?).map_err(unreadable)?;
         let cluster = Some(json.etcdcluster).filter(|version| version != "not_decided");
@@ -153,18 +153,6 @@ impl EtcdLink {
             StatusCode::NO_CONTENT => Ok(()),
             _ => Err(Status::unavailable(refusal_text(response).await)),
         }
-    }
-
-    pub(super) async fn call_in_turn(
-        &self,
-        request: Request<Body>,
-    ) -> Result<Response<Bytes>, Status> {
-        let _turn = self
-            .call_turns
-            .acquire()
-            .await
-            .expect("the semaphore is never closed");
-        self.call(request).await
     }
 }
 

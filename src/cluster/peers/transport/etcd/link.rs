@@ -10,18 +10,20 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response};
 use http_body_util::Full;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 use tonic::body::Body;
+use tracing::warn;
 
 use super::{BodyReader, header};
 use crate::cluster::peers::transport::{LocalMember, handshake};
+use crate::limits::LogLimit;
 use crate::net::Url;
 use crate::net::dial::{DialError, Dialer, Http1Link};
 use crate::state::machine::version::Version;
 
 /// Limit on forwarded calls in flight, each of which needs a connection. At a round trip of one
-/// millisecond, it allows tens of thousands of lease renewals a second.
+/// millisecond, it allows over ten thousand lease renewals a second.
 const MAX_CALLS: usize = 32;
 
 /// An idle connection is not used after this long, because etcd closes it after five seconds.
@@ -39,7 +41,8 @@ pub(crate) struct EtcdLink {
     pub(super) handshake: HeaderMap,
     /// Whether the peer runs stele. The first probe sets this.
     pub(super) runs_stele: OnceLock<bool>,
-    pub(super) call_turns: Semaphore,
+    call_turns: Semaphore,
+    other_cluster_log: LogLimit<60>,
 }
 
 /// The idle connections to one URL.
@@ -80,6 +83,7 @@ impl EtcdLink {
             handshake: HeaderMap::new(),
             runs_stele: OnceLock::new(),
             call_turns: Semaphore::new(MAX_CALLS),
+            other_cluster_log: LogLimit::new(),
         }
     }
 
@@ -112,10 +116,47 @@ impl EtcdLink {
     pub(super) async fn call(&self, request: Request<Body>) -> Result<Response<Bytes>, Status> {
         let pool = self.pool.lock().clone();
         let mut connection = pool.take(&self.dialer).await?;
-        let (head, body) = connection.send(request).await.map_err(broken)?.into_parts();
-        let body = BodyReader::new(body).until_end(MAX_RESPONSE_BYTES).await?;
+        let response = exchange(&mut connection, request).await?;
         pool.put(connection);
-        Ok(Response::from_parts(head, body))
+        Ok(response)
+    }
+
+    /// Like [`EtcdLink::call`], but fails unless the same connection then names our cluster.
+    ///
+    /// etcd answers calls about leases and members from any cluster, and does not name its own. If
+    /// a DNS name or a proxy has been pointed elsewhere, a live lease would thus be "not found".
+    pub(super) async fn call_own_cluster(
+        &self,
+        request: Request<Body>,
+    ) -> Result<Response<Bytes>, Status> {
+        let _turn = self.call_turn().await;
+        let pool = self.pool.lock().clone();
+        let mut connection = pool.take(&self.dialer).await?;
+        let response = exchange(&mut connection, request).await?;
+
+        // Some proxies close the connection after each response.
+        if !connection.is_reusable().await {
+            connection = pool.dial(&self.dialer).await?;
+        }
+        let members = self.request(Method::GET, "/members", Body::empty());
+        let members = exchange(&mut connection, members).await?;
+        let cluster_id = |headers| header::id(headers, header::CLUSTER_ID);
+        if cluster_id(members.headers()) != cluster_id(&self.headers) {
+            const PROBLEM: &str = "a member's peer URL does not lead to this cluster";
+            if self.other_cluster_log.is_due() {
+                let member = header::text(&self.headers, header::TO);
+                warn!(member, url = %pool.url, status = %members.status(), "{PROBLEM}");
+            }
+            return Err(Status::unavailable(PROBLEM));
+        }
+        pool.put(connection);
+        Ok(response)
+    }
+
+    /// Waits until fewer than [`MAX_CALLS`] forwarded calls are in flight.
+    pub(super) async fn call_turn(&self) -> SemaphorePermit<'_> {
+        let turn = self.call_turns.acquire().await;
+        turn.expect("the semaphore is never closed")
     }
 
     /// Sends a request whose body or response is long, and returns the head of the response. The
@@ -152,12 +193,24 @@ impl Pool {
         };
         match reused {
             Some((_, connection)) => Ok(connection),
-            None => dialer
-                .dial_http1(&self.url)
-                .await
-                .map_err(|error| Status::unavailable(error.to_string())),
+            None => self.dial(dialer).await,
         }
     }
+
+    async fn dial(&self, dialer: &Dialer) -> Result<Http1Link, Status> {
+        let dialed = dialer.dial_http1(&self.url).await;
+        dialed.map_err(|error| Status::unavailable(error.to_string()))
+    }
+}
+
+/// Sends a request and reads its whole response.
+async fn exchange(
+    connection: &mut Http1Link,
+    request: Request<Body>,
+) -> Result<Response<Bytes>, Status> {
+    let (head, body) = connection.send(request).await.map_err(broken)?.into_parts();
+    let body = BodyReader::new(body).until_end(MAX_RESPONSE_BYTES).await?;
+    Ok(Response::from_parts(head, body))
 }
 
 pub(super) fn full(body: impl Into<Bytes>) -> Body {

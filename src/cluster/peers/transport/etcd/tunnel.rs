@@ -73,7 +73,8 @@ pub(in crate::cluster::peers::transport) async fn call(
     request.headers_mut().extend(metadata);
     request.headers_mut().extend(link.handshake.clone());
     request.headers_mut().insert(CONTENT_TYPE, BYTES);
-    let response = link.call_in_turn(request).await?;
+    let _turn = link.call_turn().await;
+    let response = link.call(request).await?;
     let trailers = own_headers(response.headers());
     let messages = Full::new(accepted(response)?);
     match Status::from_header_map(&trailers) {
