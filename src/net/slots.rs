@@ -34,7 +34,7 @@ static OF_PROCESS: LazyLock<SlotsByPort> = LazyLock::new(|| {
 #[derive(Debug, Clone)]
 pub(crate) struct Slots {
     free: Arc<Semaphore>,
-    pub(super) total: usize,
+    pub(crate) total: usize,
 }
 
 impl Slots {

@@ -718,7 +718,7 @@ async fn requests_leave_a_new_url_that_hangs_for_another_of_the_member() {
 }
 
 /// A mock of etcd behind a proxy that sends the header `Connection: {connection}`. Its cluster has
-/// only lease 5, and no learner.
+/// only lease 5, and must not be asked to promote a learner.
 fn leader_of_cluster(cluster_id: Arc<AtomicU64>, connection: &'static str) -> String {
     use axum::routing::{get, post};
     let members = async move || {
@@ -735,8 +735,12 @@ fn leader_of_cluster(cluster_id: Arc<AtomicU64>, connection: &'static str) -> St
         ([("connection", connection)], response.encode_to_vec()).into_response()
     };
     let no_stream = async || (http::StatusCode::NOT_FOUND, [("x-server-version", "3.7.5")]);
+    let version = async || r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0"}"#;
+    let promote = async || -> () { panic!("a promotion has arrived") };
     let routes = axum::Router::new()
         .route("/raft/stream/{kind}/{id}", get(no_stream))
+        .route("/version", get(version))
+        .route("/members/promote/{id}", post(promote))
         .route("/members", get(members))
         .route("/leases", post(renew));
     serve_like_etcd(routes, HeaderMap::new())
@@ -769,6 +773,16 @@ async fn answers_of_another_cluster_at_the_leaders_url_do_not_count() {
         cluster_id.store(CLUSTER, Ordering::Relaxed);
         assert_eq!(peers.renew_leases(2, &[5, 6]).await.unwrap(), [60, 0]);
     }
+}
+
+/// A member that starts must not take a running cluster for silent, and found a second one.
+#[tokio::test]
+async fn a_member_without_a_cluster_gets_the_answers_of_any() {
+    let inquiry = etcd::PeerInquiry::new(None, None);
+    let url = leader_of_cluster(Arc::new(AtomicU64::new(CLUSTER)), "keep-alive");
+    assert_eq!(inquiry.release(&url).await.unwrap(), "3.7.5");
+    let two = start(2);
+    assert_eq!(inquiry.hash_kv(&two.url, 4).await.unwrap().hash, 2);
 }
 
 /// A follower that runs stele is forwarding puts when it gets a URL without its HTTP/1.1 proxy.

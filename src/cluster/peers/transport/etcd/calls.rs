@@ -91,6 +91,9 @@ impl EtcdLink {
         id: u64,
         token: Option<&str>,
     ) -> Result<Vec<Member>, Status> {
+        // This fails at the URL of another cluster, before that cluster promotes a learner.
+        self.version().await?;
+
         let mut request = self.request(
             Method::POST,
             &format!("/members/promote/{id}"),

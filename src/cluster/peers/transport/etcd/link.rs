@@ -18,13 +18,9 @@ use tracing::warn;
 use super::{BodyReader, header};
 use crate::cluster::peers::transport::{LocalMember, handshake};
 use crate::limits::LogLimit;
-use crate::net::Url;
 use crate::net::dial::{DialError, Dialer, Http1Link};
+use crate::net::{Slots, Url};
 use crate::state::machine::version::Version;
-
-/// Limit on forwarded calls in flight, each of which needs a connection. At a round trip of one
-/// millisecond, it allows over ten thousand lease renewals a second.
-const MAX_CALLS: usize = 32;
 
 /// An idle connection is not used after this long, because etcd closes it after five seconds.
 const IDLE_LIMIT: Duration = Duration::from_secs(4);
@@ -82,7 +78,7 @@ impl EtcdLink {
             headers,
             handshake: HeaderMap::new(),
             runs_stele: OnceLock::new(),
-            call_turns: Semaphore::new(MAX_CALLS),
+            call_turns: Semaphore::new(max_calls()),
             other_cluster_log: LogLimit::new(),
         }
     }
@@ -129,6 +125,10 @@ impl EtcdLink {
         &self,
         request: Request<Body>,
     ) -> Result<Response<Bytes>, Status> {
+        let Some(own_cluster) = header::id(&self.headers, header::CLUSTER_ID) else {
+            // A member that inquires before it takes part has no cluster yet.
+            return self.call(request).await;
+        };
         let _turn = self.call_turn().await;
         let pool = self.pool.lock().clone();
         let mut connection = pool.take(&self.dialer).await?;
@@ -140,8 +140,7 @@ impl EtcdLink {
         }
         let members = self.request(Method::GET, "/members", Body::empty());
         let members = exchange(&mut connection, members).await?;
-        let cluster_id = |headers| header::id(headers, header::CLUSTER_ID);
-        if cluster_id(members.headers()) != cluster_id(&self.headers) {
+        if header::id(members.headers(), header::CLUSTER_ID) != Some(own_cluster) {
             const PROBLEM: &str = "a member's peer URL does not lead to this cluster";
             if self.other_cluster_log.is_due() {
                 let member = header::text(&self.headers, header::TO);
@@ -153,7 +152,7 @@ impl EtcdLink {
         Ok(response)
     }
 
-    /// Waits until fewer than [`MAX_CALLS`] forwarded calls are in flight.
+    /// Waits until fewer than [`max_calls`] forwarded calls are in flight.
     pub(super) async fn call_turn(&self) -> SemaphorePermit<'_> {
         let turn = self.call_turns.acquire().await;
         turn.expect("the semaphore is never closed")
@@ -201,6 +200,12 @@ impl Pool {
         let dialed = dialer.dial_http1(&self.url).await;
         dialed.map_err(|error| Status::unavailable(error.to_string()))
     }
+}
+
+/// Limit on forwarded calls in flight. Each needs a connection, so it follows the limit on open
+/// files. At a round trip of 10 ms, 128 allow 6,400 renewals a second on a leader that runs etcd.
+fn max_calls() -> usize {
+    (Slots::for_peers().total / 2).clamp(32, 128)
 }
 
 /// Sends a request and reads its whole response.
