@@ -307,7 +307,9 @@ mod tests {
         let probe = async || r#"{"OK":true,"Now":"2026-01-01T00:00:00Z"}"#;
         let no_stream = async move || (StatusCode::NOT_FOUND, [("x-server-version", release)]);
         let hash = async || r#"{"header":{"revision":1},"hash":1,"compact_revision":1}"#;
+        let members = async || ([("x-etcd-cluster-id", "7")], "[]");
         let routes = axum::Router::new()
+            .route("/members", get(members))
             .route("/raft/probing", get(probe))
             .route("/raft/stream/{kind}/{id}", get(no_stream))
             .route("/members/hashkv", get(hash));

@@ -41,7 +41,7 @@ use ids::LeaseIds;
 use keep_alive::{MAX_BATCHES, renew_in_order};
 use time::LeaseTimes;
 
-/// A response to a keep-alive is this old only behind one that has waited for a revocation.
+/// A response to a keep-alive gets this old only if it waits for a revocation or a slow leader.
 const MAX_RESPONSE_AGE: Duration = Duration::from_secs(1);
 
 pub(crate) struct LeaseService {
