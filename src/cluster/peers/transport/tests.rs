@@ -778,7 +778,7 @@ async fn answers_of_another_cluster_at_the_leaders_url_do_not_count() {
 /// A member that starts must not take a running cluster for silent, and found a second one.
 #[tokio::test]
 async fn a_member_without_a_cluster_gets_the_answers_of_any() {
-    let inquiry = etcd::PeerInquiry::new(None, None);
+    let inquiry = PeerInquiry::new(None, None);
     let url = leader_of_cluster(Arc::new(AtomicU64::new(CLUSTER)), "keep-alive");
     assert_eq!(inquiry.release(&url).await.unwrap(), "3.7.5");
     let two = start(2);
