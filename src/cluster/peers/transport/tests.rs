@@ -730,8 +730,11 @@ fn leader_of_cluster(cluster_id: Arc<AtomicU64>, connection: &'static str) -> St
         if id != 5 {
             return http::StatusCode::NOT_FOUND.into_response();
         }
-        let (header, ttl) = (None, 60);
-        let response = LeaseKeepAliveResponse { header, id, ttl };
+        let response = LeaseKeepAliveResponse {
+            header: None,
+            id,
+            ttl: 60,
+        };
         ([("connection", connection)], response.encode_to_vec()).into_response()
     };
     let no_stream = async || (http::StatusCode::NOT_FOUND, [("x-server-version", "3.7.5")]);
